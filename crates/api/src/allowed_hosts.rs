@@ -13,24 +13,26 @@ use crate::{
 
 /// The hosts that this server answers for.
 #[derive(Debug)]
-pub(crate) struct Hosts {
+pub(crate) struct AllowedHosts {
     patterns: Vec<HostPattern>,
     /// The server listens on every address of the machine, so that any address may be its own. An address can't be rebound.
     any_address: bool,
     any_name: bool,
 }
 
-impl Hosts {
+impl AllowedHosts {
     pub(crate) fn new(options: &ApiOptions, needs_token: bool) -> Self {
         let listen = options.listen.ip();
-        let own = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
+        let listen_host = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
         let node = options
             .node_url
             .parse::<Uri>()
             .ok()
             .and_then(|url| url.authority().map(|authority| authority.host().to_owned()));
         let mut patterns = HostPattern::parse_all("allowed_hosts", &options.allowed_hosts);
-        patterns.extend([own].into_iter().chain(node).filter_map(|host| HostPattern::parse(&host)));
+        patterns.extend(
+            [listen_host].into_iter().chain(node).filter_map(|host| HostPattern::parse(&host)),
+        );
         Self {
             patterns,
             any_address: listen.is_unspecified(),
@@ -66,7 +68,7 @@ impl Hosts {
     }
 
     fn check_one(&self, host: &str) -> Result<(), Problem> {
-        if self.admits(host) {
+        if self.allows(host) {
             return Ok(());
         }
         let detail = "The Host header names a host that this server does not answer for; allow it with KVSTORE_ALLOWED_HOSTS.";
@@ -74,7 +76,7 @@ impl Hosts {
     }
 
     /// Whether a host is one of them.
-    pub(crate) fn admits(&self, host: &str) -> bool {
+    pub(crate) fn allows(&self, host: &str) -> bool {
         let is_number = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
         let Some((name, port)) = split_port(host).filter(|(_, port)| port.is_none_or(is_number))
         else {
@@ -108,8 +110,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn foreign_hosts_are_refused() {
-        let hosts = Hosts::new(
+    fn unknown_hosts_are_rejected() {
+        let hosts = AllowedHosts::new(
             &ApiOptions {
                 allowed_hosts: vec!["kv.example".into(), "other.example:81".into()],
                 listen: ([10, 0, 0, 1], 8000).into(),
@@ -127,7 +129,7 @@ mod tests {
             "KV.example:9",
             "other.example:81",
         ] {
-            assert!(hosts.admits(host), "{host} is ours");
+            assert!(hosts.allows(host), "{host} is ours");
         }
         for host in [
             "",
@@ -140,12 +142,14 @@ mod tests {
             "localhost:x",
             "a@localhost",
         ] {
-            assert!(!hosts.admits(host), "{host} is foreign");
+            assert!(!hosts.allows(host), "{host} is foreign");
         }
         for (allowed_hosts, needs_token) in [(vec!["*".into()], false), (Vec::new(), true)] {
-            let hosts =
-                Hosts::new(&ApiOptions { allowed_hosts, ..ApiOptions::default() }, needs_token);
-            assert!(hosts.admits("any.example:1") && !hosts.admits("a b:x"));
+            let hosts = AllowedHosts::new(
+                &ApiOptions { allowed_hosts, ..ApiOptions::default() },
+                needs_token,
+            );
+            assert!(hosts.allows("any.example:1") && !hosts.allows("a b:x"));
         }
     }
 }

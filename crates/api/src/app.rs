@@ -16,16 +16,16 @@ use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
 
 use crate::{
-    cluster_link,
-    marks::ProbesOnly,
+    extensions::ProbesOnly,
     openapi,
     operation::Operation,
     options::ApiOptions,
+    peer_upgrade,
     problem::{Kind, Problem},
     request_id::{self, X_REQUEST_ID},
-    request_log::{self, Logged},
+    request_log::{self, RequestLogEntry},
     response::Response,
-    state::Shared,
+    state::ApiState,
     urls::{self, NoRoute},
     views,
 };
@@ -33,7 +33,7 @@ use crate::{
 /// The API, ready to answer. Cheap to clone.
 #[derive(Clone)]
 pub struct App {
-    api: Arc<Shared>,
+    api: Arc<ApiState>,
     cors: Option<CorsLayer>,
     /// The other end of the connection, for the request log.
     peer: Option<SocketAddr>,
@@ -43,7 +43,7 @@ impl App {
     /// The API over a service, which has its own token by now if it needs one. Metrics go to the recorder that is installed when this is called.
     #[must_use]
     pub fn new(service: Service, options: ApiOptions) -> Self {
-        let api = Shared::new(service, options, openapi::document());
+        let api = ApiState::new(service, options, openapi::document());
         Self { cors: api.origins.cors(), api: Arc::new(api), peer: None }
     }
 
@@ -53,24 +53,24 @@ impl App {
     }
 
     /// Ends all waiting for changes.
-    pub(crate) fn stop_listeners(&self) {
-        self.api.service.stop_listeners();
+    pub(crate) fn stop_watchers(&self) {
+        self.api.service.stop_watchers();
     }
 
     /// Makes `/readyz` answer 503, while requests are still served. Returns whether a load balancer asks it, which then needs time to leave.
     #[must_use]
-    pub fn leave(&self) -> bool {
-        self.api.leaving.begin()
+    pub fn mark_not_ready(&self) -> bool {
+        self.api.readiness.mark_not_ready()
     }
 
     /// Whether clients are to go elsewhere with their next request.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.api.leaving.has_begun()
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.api.readiness.is_shutting_down()
     }
 
     /// What the fast path answers from by itself. `None` where each answer is looked at on its way: by CORS, or for the log.
-    pub(crate) fn direct(&self) -> Option<&Shared> {
-        (self.cors.is_none() && !request_log::is_on()).then_some(&*self.api)
+    pub(crate) fn fast_path_state(&self) -> Option<&ApiState> {
+        (self.cors.is_none() && !request_log::is_enabled()).then_some(&*self.api)
     }
 
     /// The memory budget of requests in flight.
@@ -82,13 +82,15 @@ impl App {
     ///
     /// This is one call, and not a router with a route for each path: the key must be taken from the path as it was sent, and a
     /// router's boxed futures cost a hot read more than the store does.
-    pub(crate) async fn answer(&self, request: Request) -> Response {
-        if let Some(link) = cluster_link::answer(self.api.options.links.as_ref(), &request) {
-            return link;
+    pub(crate) async fn handle(&self, request: Request) -> Response {
+        if let Some(upgrade) =
+            peer_upgrade::upgrade_response(self.api.options.peer_handler.as_ref(), &request)
+        {
+            return upgrade;
         }
-        let Some(cors) = &self.cors else { return answer(&self.api, self.peer, request).await };
+        let Some(cors) = &self.cors else { return handle(&self.api, self.peer, request).await };
         let inner = tower::service_fn(async |request| {
-            Ok::<_, Infallible>(answer(&self.api, self.peer, request).await)
+            Ok::<_, Infallible>(handle(&self.api, self.peer, request).await)
         });
         match cors.layer(inner).oneshot(request).await {
             Ok(response) => response,
@@ -98,15 +100,15 @@ impl App {
 }
 
 /// Answers one request, whatever happens.
-async fn answer(api: &Shared, peer: Option<SocketAddr>, request: Request) -> Response {
+async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> Response {
     let route = urls::operation(request.method(), request.uri());
     let exchange = Exchange {
         operation: *route.as_ref().unwrap_or(&Operation::Unknown),
         started: Instant::now(),
-        sent_id: request_id::sent(request.headers()),
-        logged: request_log::is_on().then(|| Logged::new(peer, &request)),
+        client_request_id: request_id::from_headers(request.headers()),
+        log_entry: request_log::is_enabled().then(|| RequestLogEntry::new(peer, &request)),
     };
-    let result = catching(guarded(api, &exchange, route, request)).await;
+    let result = catch_panic(check_and_dispatch(api, &exchange, route, request)).await;
     exchange.finish(api, result)
 }
 
@@ -115,35 +117,37 @@ pub(crate) struct Exchange {
     operation: Operation,
     started: Instant,
     /// The request's id, where the client has given it one.
-    sent_id: Option<HeaderValue>,
-    logged: Option<Logged>,
+    client_request_id: Option<HeaderValue>,
+    log_entry: Option<RequestLogEntry>,
 }
 
 impl Exchange {
     /// One without an id that is not logged.
-    pub(crate) fn plain(operation: Operation) -> Self {
-        Self { operation, started: Instant::now(), sent_id: None, logged: None }
+    pub(crate) fn unlogged(operation: Operation) -> Self {
+        Self { operation, started: Instant::now(), client_request_id: None, log_entry: None }
     }
 
     /// Counts the answer.
-    pub(crate) fn answered(&self, api: &Shared, status: StatusCode) {
-        api.metrics.answered(self.operation, status, self.started.elapsed());
+    pub(crate) fn record_metrics(&self, api: &ApiState, status: StatusCode) {
+        api.metrics.record_response(self.operation, status, self.started.elapsed());
     }
 
     /// The answer, counted and logged.
-    pub(crate) fn finish(self, api: &Shared, result: Result<Response, Problem>) -> Response {
+    pub(crate) fn finish(self, api: &ApiState, result: Result<Response, Problem>) -> Response {
         let mut response = match result {
             Ok(mut response) => {
-                if let Some(id) = &self.sent_id {
+                if let Some(id) = &self.client_request_id {
                     response.headers_mut().insert(X_REQUEST_ID, id.clone());
                 }
                 response
             }
-            Err(problem) => refuse(problem, self.operation, self.sent_id.clone()),
+            Err(problem) => {
+                problem_response(problem, self.operation, self.client_request_id.clone())
+            }
         };
-        self.answered(api, response.status());
-        if let Some(logged) = &self.logged {
-            logged.answered(self.operation, &response, self.started);
+        self.record_metrics(api, response.status());
+        if let Some(log_entry) = &self.log_entry {
+            log_entry.log_response(self.operation, &response, self.started);
         }
         if self.operation == Operation::Unknown
             || response.status().is_client_error()
@@ -159,13 +163,13 @@ impl Exchange {
 }
 
 /// Checks a request, then lets its view answer.
-async fn guarded(
-    api: &Shared,
+async fn check_and_dispatch(
+    api: &ApiState,
     exchange: &Exchange,
     route: Result<Operation, NoRoute>,
     mut request: Request,
 ) -> Result<Response, Problem> {
-    if !request.body().is_end_stream() && has_other_coding(request.headers()) {
+    if !request.body().is_end_stream() && has_unsupported_transfer_coding(request.headers()) {
         return Err(Problem::new(
             Kind::BadRequest,
             "The only transfer coding taken is chunked, once; send the body with it, or with its length.",
@@ -182,19 +186,20 @@ async fn guarded(
             "The request has {} header fields; the limit is {HEADERS_MAX}.",
             request.headers().len()
         );
-        return Err(Problem::new(Kind::HeadTooLarge, detail).close());
+        return Err(Problem::new(Kind::HeadersTooLarge, detail).close());
     }
     api.hosts.check(request.version(), request.uri(), request.headers())?;
-    let is_guarded = route.as_ref().unwrap_or(&Operation::Unknown).is_guarded(request.method());
-    if is_guarded && !api.needs_token {
+    let needs_origin_check =
+        route.as_ref().unwrap_or(&Operation::Unknown).needs_origin_check(request.method());
+    if needs_origin_check && !api.needs_token {
         api.origins.check(request.headers())?;
     }
-    let (caller, link) = match &route {
-        Ok(operation) if operation.is_open() => (Arc::clone(Caller::anonymous()), None),
-        _ => api.caller_of(&mut request, exchange.operation)?,
+    let (caller, signed_url) = match &route {
+        Ok(operation) if operation.is_public() => (Arc::clone(Caller::anonymous()), None),
+        _ => api.authenticate(&mut request, exchange.operation)?,
     };
-    if let Some(logged) = &exchange.logged {
-        let _ = logged.caller.set(Arc::clone(&caller));
+    if let Some(log_entry) = &exchange.log_entry {
+        let _ = log_entry.caller.set(Arc::clone(&caller));
     }
     // The memory of a body is reserved as it arrives.
     let demand = if exchange.operation.can_be_shed() {
@@ -220,15 +225,15 @@ async fn guarded(
             }
         }
     })?;
-    let mut response = views::call(&api.of(session), operation, request).await?;
-    if let Some(link) = link {
-        link.add_headers(&mut response);
+    let mut response = views::call(&api.with_session(session), operation, request).await?;
+    if let Some(signed_url) = signed_url {
+        signed_url.add_headers(&mut response);
     }
     Ok(response)
 }
 
 /// Whether the body has another transfer coding than `chunked`: hyper looks at the last one alone.
-fn has_other_coding(headers: &HeaderMap) -> bool {
+fn has_unsupported_transfer_coding(headers: &HeaderMap) -> bool {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).into_iter();
     codings.next().is_some_and(|coding| {
         !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked") || codings.next().is_some()
@@ -236,7 +241,7 @@ fn has_other_coding(headers: &HeaderMap) -> bool {
 }
 
 /// Does the work, and answers for it where it panics.
-pub(crate) async fn catching<T>(
+pub(crate) async fn catch_panic<T>(
     work: impl Future<Output = Result<T, Problem>>,
 ) -> Result<T, Problem> {
     AssertUnwindSafe(work)
@@ -246,11 +251,15 @@ pub(crate) async fn catching<T>(
 }
 
 /// Turns a problem into the answer, and logs what the answer does not say.
-fn refuse(problem: Problem, operation: Operation, sent_id: Option<HeaderValue>) -> Response {
-    let id = sent_id.unwrap_or_else(request_id::new);
-    let shown = id.to_str().unwrap_or_default();
-    problem.log(shown, operation.name());
-    let mut response = problem.into_answer(shown, operation.is_write());
+fn problem_response(
+    problem: Problem,
+    operation: Operation,
+    client_request_id: Option<HeaderValue>,
+) -> Response {
+    let id = client_request_id.unwrap_or_else(request_id::new);
+    let id_text = id.to_str().unwrap_or_default();
+    problem.log(id_text, operation.name());
+    let mut response = problem.into_response(id_text, operation.is_write());
     response.headers_mut().insert(X_REQUEST_ID, id);
     response
 }

@@ -7,59 +7,62 @@ use http::{HeaderValue, Method, header};
 use kvstore_service::{Caller, Reason, Unauthenticated};
 
 use crate::{
-    link::{self, Link},
     operation::Operation,
     problem::{Kind, Problem},
-    state::Shared,
+    signed_url::{self, SignedUrl},
+    state::ApiState,
 };
 
-impl Shared {
+impl ApiState {
     /// The caller of a request, and the link that it came by, whose parameters are taken out of its URL.
     ///
     /// # Errors
     /// 401, or 503 where the tokens can't be read now.
-    pub(crate) fn caller_of(
+    pub(crate) fn authenticate(
         &self,
         request: &mut Request,
         operation: Operation,
-    ) -> Result<(Arc<Caller>, Option<Link>), Problem> {
+    ) -> Result<(Arc<Caller>, Option<SignedUrl>), Problem> {
         let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
-        if let Some((target, signature)) = link::split_last(uri, link::SIGNATURE) {
-            let (caller, link) = self.caller_of_link(request.method(), target, signature)?;
-            *request.uri_mut() = link.uri.clone();
-            return Ok((caller, Some(link)));
+        if let Some((target, signature)) =
+            signed_url::split_last_parameter(uri, signed_url::SIGNATURE)
+        {
+            let (caller, signed_url) =
+                self.authenticate_signed_url(request.method(), target, signature)?;
+            *request.uri_mut() = signed_url.uri.clone();
+            return Ok((caller, Some(signed_url)));
         }
         let token =
             bearer_token(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
-        let caller = self.service.known_tokens().caller(token).or_else(|why| {
-            match (why, operation, token) {
-                (Unauthenticated::Unread, Operation::Metrics, Some(token)) => {
-                    self.service.scraper(token).ok_or(why)
+        let caller = self.service.token_cache().caller(token).or_else(|reason| {
+            match (reason, operation, token) {
+                (Unauthenticated::Unreadable, Operation::Metrics, Some(token)) => {
+                    self.service.metrics_caller(token).ok_or(reason)
                 }
-                _ => Err(why),
+                _ => Err(reason),
             }
         });
         Ok((caller.map_err(unauthorized)?, None))
     }
 
-    fn caller_of_link(
+    fn authenticate_signed_url(
         &self,
         method: &Method,
         target: &str,
         signature: &str,
-    ) -> Result<(Arc<Caller>, Link), Problem> {
-        let tokens = self.service.known_tokens();
-        let is_verified = tokens.has_own();
+    ) -> Result<(Arc<Caller>, SignedUrl), Problem> {
+        let tokens = self.service.token_cache();
+        let is_verified = tokens.has_root();
         let caller = if is_verified {
-            self.service.caller_of_link(&link::spellings(target), signature)
+            self.service.verify_signed_url(&signed_url::candidate_encodings(target), signature)
         } else {
             tokens.caller(None)
         };
-        match (caller, Link::parse(target, is_verified)) {
-            (Ok(caller), Some(link)) if method == Method::GET || method == Method::HEAD => {
-                Ok((caller, link))
+        match (caller, SignedUrl::parse(target, is_verified)) {
+            (Ok(caller), Some(signed_url)) if method == Method::GET || method == Method::HEAD => {
+                Ok((caller, signed_url))
             }
-            (Err(Unauthenticated::Unread), _) => Err(unauthorized(Unauthenticated::Unread)),
+            (Err(Unauthenticated::Unreadable), _) => Err(unauthorized(Unauthenticated::Unreadable)),
             _ => {
                 let detail = "The link has expired, or its token was revoked, or it is for another request; ask for a new one.";
                 Err(Problem::new(Kind::Unauthorized, detail))
@@ -74,13 +77,13 @@ pub(crate) fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
     (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
 }
 
-fn unauthorized(why: Unauthenticated) -> Problem {
-    if why == Unauthenticated::Unread {
+fn unauthorized(reason: Unauthenticated) -> Problem {
+    if reason == Unauthenticated::Unreadable {
         return Reason::TokensUnreadable.into();
     }
-    let detail = match why {
+    let detail = match reason {
         Unauthenticated::NoToken => "Send a token as \"Authorization: Bearer <token>\".",
-        Unauthenticated::Unknown | Unauthenticated::Unread => {
+        Unauthenticated::Unknown | Unauthenticated::Unreadable => {
             "The token that was sent is not known here, or it was revoked, or it has expired."
         }
         Unauthenticated::NotConfigured => {

@@ -16,7 +16,7 @@ pub(crate) struct HostPattern {
 impl HostPattern {
     /// The patterns of a setting, without `*`, for which there is [`has_wildcard`].
     pub(crate) fn parse_all(setting: &str, entries: &[String]) -> Vec<Self> {
-        let words = entries
+        let patterns = entries
             .iter()
             .filter(|entry| entry.trim() != "*")
             .flat_map(|entry| entry.split_whitespace());
@@ -31,7 +31,7 @@ impl HostPattern {
             }
             pattern
         };
-        words.filter_map(parse).collect()
+        patterns.filter_map(parse).collect()
     }
 
     /// One pattern; `None` where it can match nothing.
@@ -49,9 +49,11 @@ impl HostPattern {
         let host = match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
             Ok(address) if !host.starts_with('[') => format!("[{address}]"),
             Ok(_) => host.to_owned(),
-            Err(_) => is_name(host.strip_prefix("*.").unwrap_or(host)).then(|| host.to_owned())?,
+            Err(_) => {
+                is_host_name(host.strip_prefix("*.").unwrap_or(host)).then(|| host.to_owned())?
+            }
         };
-        let is_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_name))
+        let is_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_host_name))
             && port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
         (is_valid && !is_subnet).then(|| Self {
             scheme: scheme.map(str::to_owned),
@@ -62,11 +64,11 @@ impl HostPattern {
 
     /// Whether a `Host` header matches. A pattern without a port takes any; the header leaves out 80 and 443.
     pub(crate) fn matches_host(&self, name: &str, port: Option<&str>) -> bool {
-        let port_fits = matches!(
+        let port_matches = matches!(
             (self.port.as_deref(), port),
             (None | Some("*"), _) | (Some("80" | "443"), None)
         ) || self.port.as_deref() == port;
-        port_fits && self.matches_name(name)
+        port_matches && self.matches_name(name)
     }
 
     /// Whether an `Origin` header matches. A pattern without a scheme takes `http` and `https`, and one without a port the default alone.
@@ -78,18 +80,19 @@ impl HostPattern {
             "https" => Some("443"),
             _ => None,
         };
-        let scheme_fits = self.scheme.as_ref().map_or(default_port.is_some(), |own| own == scheme);
-        let own_port = self.port.as_deref().or(default_port);
-        scheme_fits
-            && (own_port == Some("*") || own_port == port.or(default_port))
+        let scheme_matches =
+            self.scheme.as_ref().map_or(default_port.is_some(), |expected| expected == scheme);
+        let expected_port = self.port.as_deref().or(default_port);
+        scheme_matches
+            && (expected_port == Some("*") || expected_port == port.or(default_port))
             && self.matches_name(name)
     }
 
     fn matches_name(&self, name: &str) -> bool {
         match self.host.strip_prefix("*.") {
-            Some(domain) => name
-                .split_once('.')
-                .is_some_and(|(label, rest)| is_name(label) && rest.eq_ignore_ascii_case(domain)),
+            Some(domain) => name.split_once('.').is_some_and(|(label, rest)| {
+                is_host_name(label) && rest.eq_ignore_ascii_case(domain)
+            }),
             None => name.eq_ignore_ascii_case(&self.host),
         }
     }
@@ -114,7 +117,7 @@ pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_host_name(name: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty()
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
@@ -127,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origins_match_as_people_write_them() {
+    fn origin_patterns_accept_common_spellings() {
         for (entry, matching, others) in [
             (
                 "https://*.a.example",
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_match_as_people_write_them() {
+    fn host_patterns_accept_common_spellings() {
         for (entry, name, port, expected) in [
             ("https://kv.example/", "kv.example", Some("8000"), true),
             ("kv.example:443", "kv.example", None, true),
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_can_match_nothing_is_no_pattern() {
+    fn invalid_patterns_are_rejected() {
         for entry in [
             "https://*",
             "*.",

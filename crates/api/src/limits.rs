@@ -15,7 +15,7 @@ pub(crate) const BODY_TIMEOUT_MS_DEFAULT: u64 = 120_000;
 /// Time for one write of an answer to make progress.
 pub(crate) const SEND_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 /// Bytes of the head of a request.
-pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
+pub(crate) const HEADER_BYTES_MAX: usize = 32 << 10;
 /// How fast a backup is sent unless the client asks for another rate, in MiB per second: writers must not feel it.
 pub(crate) const BACKUP_RATE_MB_DEFAULT: u64 = 64;
 /// The highest rate that can be asked for.
@@ -30,4 +30,4 @@ pub(crate) const CHANGES_WAIT_SECONDS_MAX: u64 = 50;
 /// How long a client of a stream of events may read nothing: it holds memory that others wait for, and can resume.
 pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
 /// How long a stream of events may be silent.
-pub(crate) const EVENTS_QUIET_SECONDS_MAX: u64 = 10;
+pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;

@@ -16,11 +16,11 @@ const STATUSES: [u16; 24] = [
 ];
 
 /// The statuses that alerts go by. Their series begin at 0, or `increase()` would not see the first answer.
-const ALERTED_OF_WRITES: &[u16] = &[503, 504, 507];
-const ALERTED_OF_READS: &[u16] = &[503];
+const WRITE_ALERT_STATUSES: &[u16] = &[503, 504, 507];
+const READ_ALERT_STATUSES: &[u16] = &[503];
 
 /// Handles of one operation.
-struct PerOperation {
+struct OperationMetrics {
     name: &'static str,
     duration: Histogram,
     /// Made when first needed, but for those that alerts go by: most pairs never occur.
@@ -28,45 +28,50 @@ struct PerOperation {
 }
 
 /// Handles of all metrics of requests.
-pub(crate) struct Metrics {
-    operations: Vec<PerOperation>,
+pub(crate) struct RequestMetrics {
+    operations: Vec<OperationMetrics>,
 }
 
-impl Metrics {
+impl RequestMetrics {
     pub(crate) fn new() -> Self {
         describe();
         let operations = Operation::ALL.iter().map(|operation| {
-            let handles = PerOperation {
+            let handles = OperationMetrics {
                 name: operation.name(),
                 duration: histogram!("kvstore_request_duration_seconds", "operation" => operation.name()),
                 by_status: Default::default(),
             };
-            let alerted = match operation {
-                operation if operation.is_write() => ALERTED_OF_WRITES,
-                operation if operation.can_be_shed() => ALERTED_OF_READS,
+            let alert_statuses = match operation {
+                operation if operation.is_write() => WRITE_ALERT_STATUSES,
+                operation if operation.can_be_shed() => READ_ALERT_STATUSES,
                 _ => &[],
             };
-            alerted.iter().for_each(|status| handles.count(*status, 0));
+            alert_statuses.iter().for_each(|status| handles.count(*status, 0));
             handles
         });
         Self { operations: operations.collect() }
     }
 
     /// Counts an answer.
-    pub(crate) fn answered(&self, operation: Operation, status: StatusCode, took: Duration) {
+    pub(crate) fn record_response(
+        &self,
+        operation: Operation,
+        status: StatusCode,
+        elapsed: Duration,
+    ) {
         let Some(handles) = self.operations.get(operation as usize) else { return };
-        handles.duration.record(took.as_secs_f64());
+        handles.duration.record(elapsed.as_secs_f64());
         handles.count(status.as_u16(), 1);
     }
 }
 
-impl PerOperation {
-    fn count(&self, status: u16, answers: u64) {
-        let place = STATUSES.iter().position(|known| *known == status);
-        if let Some(slot) = self.by_status.get(place.unwrap_or(STATUSES.len())) {
-            let label = || place.map_or_else(|| "other".to_owned(), |_| status.to_string());
+impl OperationMetrics {
+    fn count(&self, status: u16, responses: u64) {
+        let index = STATUSES.iter().position(|known| *known == status);
+        if let Some(slot) = self.by_status.get(index.unwrap_or(STATUSES.len())) {
+            let label = || index.map_or_else(|| "other".to_owned(), |_| status.to_string());
             let register = || counter!("kvstore_requests_total", "operation" => self.name, "status" => label());
-            slot.get_or_init(register).increment(answers);
+            slot.get_or_init(register).increment(responses);
         }
     }
 }

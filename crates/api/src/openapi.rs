@@ -1,9 +1,9 @@
 //! The OpenAPI document, built from the views. It is built when it is first asked for, and kept.
 
-mod entry_members;
+mod entry_fields;
 mod headers;
 mod problems;
-mod sharing;
+mod shared_responses;
 
 use std::sync::LazyLock;
 
@@ -18,10 +18,10 @@ use utoipa::{
     },
 };
 
-use self::{entry_members::EntryMembers, sharing::Shared};
+use self::{entry_fields::AddEntryFields, shared_responses::SharedResponses};
 use crate::{
     operation::{ROUTES, Route, with_operations},
-    state::Document,
+    state::OpenApiDocument,
     views,
 };
 
@@ -44,7 +44,7 @@ macro_rules! define {
                 (name = "documents", description = "This document, and pages to read it"),
             ),
             security(("token" = []), ()),
-            modifiers(&Introduction, &EntryMembers, &Token, &KeyInQuery, &HeadLikeGet, &Answers),
+            modifiers(&AddIntroduction, &AddEntryFields, &AddTokenScheme, &AddKeyInQuery, &AddHeadOperations, &AddCommonResponses),
         )]
         struct Description;
     };
@@ -52,11 +52,11 @@ macro_rules! define {
 with_operations!(define);
 
 /// What a reader should know before the first operation. The table of problems is the one that the server answers by.
-struct Introduction;
+struct AddIntroduction;
 
 const INTRODUCTION: &str = include_str!("openapi/introduction.md");
 
-impl Modify for Introduction {
+impl Modify for AddIntroduction {
     fn modify(&self, model: &mut Model) {
         model.info.description = Some(
             INTRODUCTION
@@ -68,9 +68,9 @@ impl Modify for Introduction {
 }
 
 /// The token that a server may ask for.
-struct Token;
+struct AddTokenScheme;
 
-impl Modify for Token {
+impl Modify for AddTokenScheme {
     fn modify(&self, model: &mut Model) {
         let components = model.components.get_or_insert_with(Default::default);
         let description = "The server's token (`KVSTORE_TOKEN`), or one made with it. A server without one takes every request.";
@@ -83,9 +83,9 @@ impl Modify for Token {
 }
 
 /// `/kv/?key=` takes what `/kv/<key>/` does, with the key in the query. Where `/kv/` has an operation of its own, words tell it.
-struct KeyInQuery;
+struct AddKeyInQuery;
 
-impl Modify for KeyInQuery {
+impl Modify for AddKeyInQuery {
     fn modify(&self, model: &mut Model) {
         let Some(value) = model.paths.paths.get("/kv-store/v1/kv/{key}/").cloned() else { return };
         let Some(keys) = model.paths.paths.get_mut("/kv-store/v1/kv/") else { return };
@@ -108,9 +108,9 @@ fn with_key_in_query(mut operation: Operation) -> Operation {
 }
 
 /// HEAD is GET without a body: where its view has no description, it would say nothing more.
-struct HeadLikeGet;
+struct AddHeadOperations;
 
-impl Modify for HeadLikeGet {
+impl Modify for AddHeadOperations {
     fn modify(&self, model: &mut Model) {
         for route in ROUTES.iter().filter(|route| route.method == Method::HEAD) {
             let Some(item) = model.paths.paths.get_mut(route.path) else { continue };
@@ -128,27 +128,27 @@ impl Modify for HeadLikeGet {
 }
 
 /// What views need not say one by one: problems and headers.
-struct Answers;
+struct AddCommonResponses;
 
-impl Modify for Answers {
+impl Modify for AddCommonResponses {
     fn modify(&self, model: &mut Model) {
-        let mut shared = Shared::default();
+        let mut shared = SharedResponses::default();
         for route in ROUTES {
-            if let Some(described) = described(model, route) {
-                problems::describe(described, route);
-                headers::describe(described, route);
-                shared.take(described);
+            if let Some(operation) = operation_mut(model, route) {
+                problems::add_to_operation(operation, route);
+                headers::add_to_operation(operation, route);
+                shared.extract_from(operation);
             }
         }
         let components = model.components.get_or_insert_with(Default::default);
-        problems::share(components);
-        headers::share(components);
-        shared.put(components);
+        problems::add_components(components);
+        headers::add_components(components);
+        shared.add_components(components);
     }
 }
 
 /// A route's operation in the document.
-fn described<'a>(model: &'a mut Model, route: &Route) -> Option<&'a mut Operation> {
+fn operation_mut<'a>(model: &'a mut Model, route: &Route) -> Option<&'a mut Operation> {
     let item = model.paths.paths.get_mut(route.path)?;
     match route.method {
         Method::GET => item.get.as_mut(),
@@ -162,8 +162,8 @@ fn described<'a>(model: &'a mut Model, route: &Route) -> Option<&'a mut Operatio
 }
 
 /// The document, to be built when it is first asked for.
-pub(crate) fn document() -> Document {
-    Document {
+pub(crate) fn document() -> OpenApiDocument {
+    OpenApiDocument {
         // A failure is a mistake in this crate, which the snapshot test would show.
         json: LazyLock::new(|| build(|model| model.to_pretty_json().unwrap_or_default())),
         yaml: LazyLock::new(|| build(|model| model.to_yaml().unwrap_or_default())),
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_and_the_route_table_name_the_same_operations() {
+    fn document_and_route_table_list_the_same_operations() {
         let document: serde_json::Value = serde_json::from_slice(&document().json).unwrap();
         let paths = document["paths"].as_object().unwrap();
         let mut documented: Vec<_> = paths

@@ -17,7 +17,7 @@ pub(crate) const TOKENS: &str = "/kv-store/v1/tokens/";
 
 /// How an operation is treated by what is around its view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum OperationClass {
     /// Reads keys. It needs the token, and is refused when too many requests are under way.
     Read,
     /// Can change data: treated as a read, and a 5xx says what became of it.
@@ -40,7 +40,7 @@ pub(crate) struct Route {
 
 impl Route {
     /// Whether a request there names a key: in its path, or with `?key=`.
-    pub(crate) fn names_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         self.path == KV || self.path.ends_with("/{key}/")
     }
 }
@@ -49,30 +49,30 @@ impl Route {
 macro_rules! with_operations {
     ($then:ident) => {
         $then! {
-            ReadValue    read_value    Read      [GET "/kv-store/v1/kv/{key}/"]                              [KeyNotFound, PreconditionFailed, RangeUnfit]
+            ReadValue    read_value    Read      [GET "/kv-store/v1/kv/{key}/"]                              [KeyNotFound, PreconditionFailed, RangeNotSatisfiable]
             PutValue     put_value     Write     [PUT "/kv-store/v1/kv/{key}/", PUT "/kv-store/v1/kv/"]      []
-            PatchValue   patch_value   Write     [PATCH "/kv-store/v1/kv/{key}/", PATCH "/kv-store/v1/kv/"]  [KeyNotFound, Unfit]
+            PatchValue   patch_value   Write     [PATCH "/kv-store/v1/kv/{key}/", PATCH "/kv-store/v1/kv/"]  [KeyNotFound, PatchConflict]
             HeadValue    head_value    Read      [HEAD "/kv-store/v1/kv/{key}/"]                             [KeyNotFound, PreconditionFailed]
             DeleteValue  delete_value  Write     [DELETE "/kv-store/v1/kv/{key}/"]                           [KeyNotFound]
             DeleteRange  delete_range  Write     [DELETE "/kv-store/v1/kv/"]                                 [KeyNotFound]
             ReadRange    read_range    Read      [GET "/kv-store/v1/kv/"]                                    []
             HeadRange    head_range    Read      [HEAD "/kv-store/v1/kv/"]                                   []
-            Batch        batch         Write     [POST "/kv-store/v1/kv/batch/"]                             [Unfit]
+            Batch        batch         Write     [POST "/kv-store/v1/kv/batch/"]                             [PatchConflict]
             Restore      restore       Write     [POST "/kv-store/v1/restore/"]                              []
             ReadMany     read_many     Read      [POST "/kv-store/v1/read/"]                                 []
-            Backup       backup        Unshed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, BackupUnderWay, Unavailable, NotSupported, NoSpace]
+            Backup       backup        Unshed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, TooManyBackups, Unavailable, NotSupported, NoSpace]
             SnapshotArchive snapshot_archive Unshed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
             Changes      changes       Unshed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]
             Health       health        Probe     [GET "/kv-store/v1/health/", HEAD "/kv-store/v1/health/"]   [BadQuery]
             ReadMembers  read_members  Unshed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]
-            AddMember    add_member    Unshed    [POST "/kv-store/v1/cluster/members/"]                      [BadQuery, BadJson, BadItems, MediaType, MembersUnfit, NotSupported, Unavailable]
-            RemoveMember remove_member Unshed    [DELETE "/kv-store/v1/cluster/members/{id}/"]               [BadQuery, MembersUnfit, NotSupported, Unavailable]
-            MoveLead     move_lead     Unshed    [POST "/kv-store/v1/cluster/leader/"]                       [BadQuery, BadJson, BadItems, MediaType, MembersUnfit, NotSupported, Unavailable]
-            ReadTokens   read_tokens   Unshed    [GET "/kv-store/v1/tokens/", HEAD "/kv-store/v1/tokens/"]   [BadQuery, TokensUnfit, Unavailable]
-            CreateToken  create_token  Unshed    [POST "/kv-store/v1/tokens/"]                               [BadQuery, BadJson, BadItems, MediaType, TokensUnfit, Unavailable]
-            RevokeToken  revoke_token  Unshed    [DELETE "/kv-store/v1/tokens/{name}/"]                      [BadQuery, TokensUnfit, TokenNotFound, Unavailable]
+            AddMember    add_member    Unshed    [POST "/kv-store/v1/cluster/members/"]                      [BadQuery, BadJson, BadBody, MediaType, MembershipConflict, NotSupported, Unavailable]
+            RemoveMember remove_member Unshed    [DELETE "/kv-store/v1/cluster/members/{id}/"]               [BadQuery, MembershipConflict, NotSupported, Unavailable]
+            MoveLead     move_lead     Unshed    [POST "/kv-store/v1/cluster/leader/"]                       [BadQuery, BadJson, BadBody, MediaType, MembershipConflict, NotSupported, Unavailable]
+            ReadTokens   read_tokens   Unshed    [GET "/kv-store/v1/tokens/", HEAD "/kv-store/v1/tokens/"]   [BadQuery, TokenConflict, Unavailable]
+            CreateToken  create_token  Unshed    [POST "/kv-store/v1/tokens/"]                               [BadQuery, BadJson, BadBody, MediaType, TokenConflict, Unavailable]
+            RevokeToken  revoke_token  Unshed    [DELETE "/kv-store/v1/tokens/{name}/"]                      [BadQuery, TokenConflict, TokenNotFound, Unavailable]
             ReadAccess   read_access   Unshed    [GET "/kv-store/v1/access/", HEAD "/kv-store/v1/access/"]   [BadQuery, Unavailable]
-            CreateLink   create_link   Unshed    [POST "/kv-store/v1/links/"]                                [BadQuery, BadJson, BadItems, MediaType]
+            CreateLink   create_link   Unshed    [POST "/kv-store/v1/links/"]                                [BadQuery, BadJson, BadBody, MediaType]
             Leads        leads         Probe     [GET "/kv-store/v1/health/leader/", HEAD "/kv-store/v1/health/leader/"] []
             Livez        livez         Probe     [GET "/livez", HEAD "/livez"]                               []
             Readyz       readyz        Probe     [GET "/readyz", HEAD "/readyz"]                             []
@@ -110,10 +110,10 @@ macro_rules! define {
                 }
             }
 
-            const fn class(self) -> Class {
+            const fn class(self) -> OperationClass {
                 match self {
-                    $(Self::$operation => Class::$class,)+
-                    Self::Unknown => Class::Unshed,
+                    $(Self::$operation => OperationClass::$class,)+
+                    Self::Unknown => OperationClass::Unshed,
                 }
             }
 
@@ -136,26 +136,26 @@ with_operations!(define);
 impl Operation {
     /// Whether it can change data, so that a 5xx must say what became of it.
     pub(crate) const fn is_write(self) -> bool {
-        matches!(self.class(), Class::Write)
+        matches!(self.class(), OperationClass::Write)
     }
 
     /// Whether it is what supervisors and load balancers ask.
     pub(crate) const fn is_probe(self) -> bool {
-        matches!(self.class(), Class::Probe)
+        matches!(self.class(), OperationClass::Probe)
     }
 
     /// Whether it answers without a token.
-    pub(crate) const fn is_open(self) -> bool {
-        matches!(self.class(), Class::Probe | Class::Document)
+    pub(crate) const fn is_public(self) -> bool {
+        matches!(self.class(), OperationClass::Probe | OperationClass::Document)
     }
 
     /// Whether it is refused when too many requests are under way.
     pub(crate) const fn can_be_shed(self) -> bool {
-        matches!(self.class(), Class::Read | Class::Write)
+        matches!(self.class(), OperationClass::Read | OperationClass::Write)
     }
 
     /// Whether pages of other origins may not even send it: it changes something, or costs much.
-    pub(crate) fn is_guarded(self, method: &Method) -> bool {
+    pub(crate) fn needs_origin_check(self, method: &Method) -> bool {
         !method.is_safe() || self == Self::Backup
     }
 }

@@ -3,8 +3,8 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::{
-    cluster_link::TakeLink,
     limits::{BODY_IDLE_TIMEOUT_MS_DEFAULT, BODY_TIMEOUT_MS_DEFAULT},
+    peer_upgrade::PeerConnectionHandler,
 };
 
 /// What the API needs beside the service.
@@ -21,7 +21,7 @@ pub struct ApiOptions {
     /// Renders the metrics as Prometheus text.
     pub render_metrics: Arc<dyn Fn() -> String + Send + Sync>,
     /// Takes connections of other nodes, where this one is of a cluster.
-    pub links: Option<TakeLink>,
+    pub peer_handler: Option<PeerConnectionHandler>,
     /// Time in which a further part of a body must arrive.
     pub body_idle_timeout: Duration,
     /// Time for a whole body.
@@ -43,7 +43,7 @@ impl Default for ApiOptions {
             cors_origins: Vec::new(),
             node_url: "http://127.0.0.1:8000/kv-store/v1".to_owned(),
             render_metrics: Arc::new(String::new),
-            links: None,
+            peer_handler: None,
             body_idle_timeout: Duration::from_millis(BODY_IDLE_TIMEOUT_MS_DEFAULT),
             body_timeout: Duration::from_millis(BODY_TIMEOUT_MS_DEFAULT),
         }

@@ -21,14 +21,14 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The origins whose pages may call the API.
 #[derive(Debug, Clone)]
-pub(crate) struct Origins {
+pub(crate) struct AllowedOrigins {
     patterns: Vec<HostPattern>,
     /// The opaque origin, of local files and sandboxed frames.
     allows_null: bool,
     allows_all: bool,
 }
 
-impl Origins {
+impl AllowedOrigins {
     pub(crate) fn new(origins: &[String]) -> Self {
         Self {
             patterns: HostPattern::parse_all("cors_origins", origins),
@@ -43,12 +43,14 @@ impl Origins {
     /// 403.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let origin = headers.get(header::ORIGIN);
-        let is_own = match headers.get(SEC_FETCH_SITE) {
+        let is_same_origin = match headers.get(SEC_FETCH_SITE) {
             // Another port of the same machine is `same-site`.
             Some(site) => site == "same-origin" || site == "none",
-            None => origin.is_none_or(|origin| is_at_host(origin, headers.get(header::HOST))),
+            None => {
+                origin.is_none_or(|origin| origin_matches_host(origin, headers.get(header::HOST)))
+            }
         };
-        if is_own || self.allows_all || origin.is_some_and(|origin| self.allows(origin)) {
+        if is_same_origin || self.allows_all || origin.is_some_and(|origin| self.allows(origin)) {
             return Ok(());
         }
         let detail = "A page of another origin sent this request; allow the origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.";
@@ -87,7 +89,7 @@ impl Origins {
             "range",
             "x-request-id",
         ];
-        let answer_headers = [
+        let response_headers = [
             "accept-ranges",
             "content-disposition",
             "content-range",
@@ -114,20 +116,20 @@ impl Origins {
                     Method::DELETE,
                 ])
                 .allow_headers(request_headers.map(HeaderName::from_static))
-                .expose_headers(answer_headers.map(HeaderName::from_static)),
+                .expose_headers(response_headers.map(HeaderName::from_static)),
         )
     }
 }
 
 /// Whether an origin is at the host and port that a request is for. The scheme is not compared: a proxy may have ended TLS.
-fn is_at_host(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
+fn origin_matches_host(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
     let (Ok(origin), Some(Ok(host))) = (origin.to_str(), host.map(HeaderValue::to_str)) else {
         return false;
     };
-    let Some((scheme, place)) = origin.split_once("://") else { return false };
+    let Some((scheme, authority)) = origin.split_once("://") else { return false };
     // An origin leaves its scheme's port out; a client may write it into Host.
     let host = host.strip_suffix(if scheme == "https" { ":443" } else { ":80" }).unwrap_or(host);
-    place.eq_ignore_ascii_case(host)
+    authority.eq_ignore_ascii_case(host)
 }
 
 #[cfg(test)]
@@ -135,9 +137,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_compared_with_host_and_port() {
-        let is_at = |origin, host| {
-            is_at_host(&HeaderValue::from_static(origin), Some(&HeaderValue::from_static(host)))
+    fn origin_must_match_host_and_port() {
+        let is_match = |origin, host| {
+            origin_matches_host(
+                &HeaderValue::from_static(origin),
+                Some(&HeaderValue::from_static(host)),
+            )
         };
         for (origin, host) in [
             ("http://192.168.0.1:8000", "192.168.0.1:8000"),
@@ -147,7 +152,7 @@ mod tests {
             ("https://kv.example", "kv.example:443"),
             ("http://[::1]:8000", "[::1]:8000"),
         ] {
-            assert!(is_at(origin, host), "{origin} is at {host}");
+            assert!(is_match(origin, host), "{origin} is at {host}");
         }
         for (origin, host) in [
             ("http://192.168.0.1:9000", "192.168.0.1:8000"),
@@ -158,10 +163,10 @@ mod tests {
             ("null", "null"),
             ("", ""),
         ] {
-            assert!(!is_at(origin, host), "{origin} is not at {host}");
+            assert!(!is_match(origin, host), "{origin} is not at {host}");
         }
         assert!(
-            !is_at_host(&HeaderValue::from_static("http://kv.example"), None),
+            !origin_matches_host(&HeaderValue::from_static("http://kv.example"), None),
             "HTTP/1.0 need not name a host"
         );
     }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use axum::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use kvstore_service::{Reason, Refusal, RefusalClass, ServiceError, StoreError};
+use kvstore_service::{Reason, Rejection, RejectionClass, ServiceError, StoreError};
 use serde::Serialize;
 
 use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
@@ -37,7 +37,7 @@ kinds! {
     BadKey              BAD_REQUEST "bad-key" "The key is not valid"
     BadQuery            BAD_REQUEST "bad-query" "A query parameter is not valid"
     BadJson             BAD_REQUEST "bad-json" "The body is not valid JSON"
-    BadItems            BAD_REQUEST "bad-body" "The body does not have the form that the operation takes"
+    BadBody            BAD_REQUEST "bad-body" "The body does not have the form that the operation takes"
     BadCondition        BAD_REQUEST "bad-condition" "A condition is not valid"
     Unauthorized        UNAUTHORIZED "unauthorized" "A valid token is needed"
     Forbidden           FORBIDDEN "forbidden" "The caller does not have the right"
@@ -47,20 +47,20 @@ kinds! {
     TokenNotFound       NOT_FOUND "token-not-found" "There is no token with this name"
     MethodNotAllowed    METHOD_NOT_ALLOWED "method-not-allowed" "The path does not take this method"
     BodyTimeout         REQUEST_TIMEOUT "body-timeout" "The body did not arrive in time"
-    HeadTimeout         REQUEST_TIMEOUT "head-timeout" "The head did not arrive in time"
-    BackupUnderWay      CONFLICT "backup-under-way" "Too many backups are under way"
-    TokensUnfit         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
-    Unfit               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
-    MembersUnfit        CONFLICT "members-do-not-fit" "The nodes of the cluster can't be changed so"
+    HeaderTimeout         REQUEST_TIMEOUT "head-timeout" "The head did not arrive in time"
+    TooManyBackups      CONFLICT "backup-under-way" "Too many backups are under way"
+    TokenConflict         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
+    PatchConflict               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
+    MembershipConflict        CONFLICT "members-do-not-fit" "The nodes of the cluster can't be changed so"
     ChangesPurged       GONE "changes-purged" "The changes are not kept any more"
     PreconditionFailed  PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
     TooLarge            PAYLOAD_TOO_LARGE "too-large" "The request is over a limit"
     MediaType           UNSUPPORTED_MEDIA_TYPE "unsupported-media-type" "The body has a media type that the operation does not take"
-    RangeUnfit          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range lies behind the end of the value"
+    RangeNotSatisfiable          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range lies behind the end of the value"
     WrongHost           MISDIRECTED_REQUEST "wrong-host" "The request is for another host"
     IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch" "The idempotency key was used for another request"
     RateLimited         TOO_MANY_REQUESTS "rate-limited" "The token allows fewer requests"
-    HeadTooLarge        REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
+    HeadersTooLarge        REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
     Internal            INTERNAL_SERVER_ERROR "internal" "The server failed"
     NotSupported        NOT_IMPLEMENTED "not-supported" "This store can't do that"
     Overloaded          SERVICE_UNAVAILABLE "overloaded" "The server is overloaded"
@@ -79,7 +79,7 @@ enum WriteOutcome {
 
 /// One fault of a request's body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Fault {
+pub(crate) struct ValidationError {
     /// A JSON pointer (RFC 6901) into the body.
     pub(crate) pointer: String,
     pub(crate) detail: String,
@@ -87,16 +87,16 @@ pub(crate) struct Fault {
 
 /// Faults found so far; only the first are kept, all are counted.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
-    list: Vec<Fault>,
+pub(crate) struct ValidationErrors {
+    list: Vec<ValidationError>,
     count: usize,
 }
 
-impl Faults {
+impl ValidationErrors {
     pub(crate) fn push(&mut self, pointer: impl Into<String>, detail: impl Into<String>) {
         self.count += 1;
         if self.list.len() < PROBLEM_ERRORS_MAX {
-            self.list.push(Fault { pointer: pointer.into(), detail: detail.into() });
+            self.list.push(ValidationError { pointer: pointer.into(), detail: detail.into() });
         }
     }
 
@@ -107,13 +107,13 @@ impl Faults {
 
 /// An error on its way to the client. One pointer wide, so that results stay small.
 #[derive(Debug)]
-pub(crate) struct Problem(Box<Inner>);
+pub(crate) struct Problem(Box<ProblemData>);
 
 #[derive(Debug)]
-struct Inner {
+struct ProblemData {
     kind: Kind,
     detail: Cow<'static, str>,
-    faults: Faults,
+    errors: ValidationErrors,
     reason: Option<Reason>,
     outcome: WriteOutcome,
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -121,13 +121,13 @@ struct Inner {
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct ProblemDocument<'a> {
     r#type: String,
     title: &'a str,
     status: u16,
     detail: &'a str,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    errors: &'a [Fault],
+    errors: &'a [ValidationError],
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -139,10 +139,10 @@ impl Problem {
     /// A problem; `detail` is one sentence that a person can act on.
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
         let (detail, outcome) = (detail.into(), WriteOutcome::NotApplied);
-        Self(Box::new(Inner {
+        Self(Box::new(ProblemData {
             kind,
             detail,
-            faults: Faults::default(),
+            errors: ValidationErrors::default(),
             reason: None,
             outcome,
             headers: Vec::new(),
@@ -151,9 +151,9 @@ impl Problem {
     }
 
     /// A problem with a list of faults.
-    pub(crate) fn with_faults(kind: Kind, faults: Faults) -> Self {
-        let detail = match faults.list.first() {
-            Some(only) if faults.count == 1 => {
+    pub(crate) fn with_errors(kind: Kind, errors: ValidationErrors) -> Self {
+        let detail = match errors.list.first() {
+            Some(only) if errors.count == 1 => {
                 format!(
                     "{}: {}.",
                     if only.pointer.is_empty() { "The body" } else { &only.pointer },
@@ -161,19 +161,19 @@ impl Problem {
                 )
             }
             _ if kind == Kind::PreconditionFailed => {
-                format!("{} conditions did not hold; see errors.", faults.count)
+                format!("{} conditions did not hold; see errors.", errors.count)
             }
-            _ if faults.count > faults.list.len() => {
+            _ if errors.count > errors.list.len() => {
                 format!(
                     "The body has {} faults; the first {} are listed.",
-                    faults.count,
-                    faults.list.len()
+                    errors.count,
+                    errors.list.len()
                 )
             }
-            _ => format!("The body has {} faults; see errors.", faults.count),
+            _ => format!("The body has {} faults; see errors.", errors.count),
         };
         let mut problem = Self::new(kind, detail);
-        problem.0.faults = faults;
+        problem.0.errors = errors;
         problem
     }
 
@@ -220,7 +220,7 @@ impl Problem {
     /// Logs the cause, if anything went wrong inside.
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         if let Some(cause) = &self.0.cause {
-            let (status, reason) = (self.0.kind.row().0.as_u16(), self.0.reason.map(Reason::word));
+            let (status, reason) = (self.0.kind.row().0.as_u16(), self.0.reason.map(Reason::code));
             tracing::error!(request_id, operation, status, reason, cause, "a request failed");
         }
     }
@@ -228,13 +228,13 @@ impl Problem {
     /// Status and body. `is_write` decides whether a 5xx says what became of the write.
     fn document(&self, request_id: &str, is_write: bool) -> (StatusCode, String) {
         let (status, slug, title) = self.0.kind.row();
-        let document = Document {
+        let document = ProblemDocument {
             r#type: format!("{TYPE_PREFIX}{slug}"),
             title,
             status: status.as_u16(),
             detail: &self.0.detail,
-            errors: &self.0.faults.list,
-            reason: self.0.reason.map(Reason::word),
+            errors: &self.0.errors.list,
+            reason: self.0.reason.map(Reason::code),
             outcome: (is_write && status.is_server_error()).then_some(self.0.outcome),
             request_id,
         };
@@ -254,7 +254,7 @@ impl Problem {
     }
 
     /// The answer. A refusal's reason is also an extension, for the request log.
-    pub(crate) fn into_answer(self, request_id: &str, is_write: bool) -> Response {
+    pub(crate) fn into_response(self, request_id: &str, is_write: bool) -> Response {
         let (status, body) = self.document(request_id, is_write);
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
@@ -285,31 +285,33 @@ impl From<ServiceError> for Problem {
     fn from(error: ServiceError) -> Self {
         match error {
             ServiceError::ValueTooLarge { item, .. } => {
-                let mut faults = Faults::default();
-                faults.push(
+                let mut errors = ValidationErrors::default();
+                errors.push(
                     item.map_or_else(
                         || "/value".to_owned(),
                         |index| format!("/items/{index}/value"),
                     ),
                     error.to_string(),
                 );
-                Self::with_faults(Kind::TooLarge, faults)
+                Self::with_errors(Kind::TooLarge, errors)
             }
-            ServiceError::TooManyKeys { .. } => Self::new(Kind::BadItems, error.to_string()),
+            ServiceError::TooManyKeys { .. } => Self::new(Kind::BadBody, error.to_string()),
             ServiceError::IdempotencyMismatch => Self::new(
                 Kind::IdempotencyMismatch,
                 "This idempotency key was used before with another payload; send a new key with a new request.",
             ),
-            ServiceError::Refused(refusal) => from_refusal(refusal.report()),
+            ServiceError::Rejected(rejection) => from_rejection(rejection.report()),
             ServiceError::Forbidden { .. } => {
                 Self::new(Kind::Forbidden, sentence(&error.to_string()))
             }
-            ServiceError::RightsEnded => {
+            ServiceError::TokenRevoked => {
                 Self::new(Kind::Unauthorized, sentence(&error.to_string()))
             }
-            ServiceError::Tokens(_) => Self::new(Kind::TokensUnfit, sentence(&error.to_string())),
-            ServiceError::BackupUnderWay => Self::new(
-                Kind::BackupUnderWay,
+            ServiceError::TokenConflict(_) => {
+                Self::new(Kind::TokenConflict, sentence(&error.to_string()))
+            }
+            ServiceError::TooManyBackups => Self::new(
+                Kind::TooManyBackups,
                 "As many backups as can be are under way already; wait for the end of one, or end its client, and try again.",
             ),
             ServiceError::Store(store) => from_store(store),
@@ -323,41 +325,41 @@ impl From<Reason> for Problem {
     }
 }
 
-fn from_refusal(refusal: Refusal) -> Problem {
-    let of = |kind| Problem::new(kind, sentence(&refusal.detail()));
-    let mut problem = match refusal.class {
-        RefusalClass::RateLimited => of(Kind::RateLimited).retry_later().header(
+fn from_rejection(rejection: Rejection) -> Problem {
+    let problem_for = |kind| Problem::new(kind, sentence(&rejection.detail()));
+    let mut problem = match rejection.class {
+        RejectionClass::RateLimited => problem_for(Kind::RateLimited).retry_later().header(
             HeaderName::from_static("ratelimit"),
             HeaderValue::from_static("\"token\";r=0;t=1"),
         ),
-        RefusalClass::Overloaded => of(Kind::Overloaded).retry_later(),
-        RefusalClass::Unavailable => of(Kind::Unavailable).retry_later(),
-        RefusalClass::NoSpace => of(Kind::NoSpace),
-        RefusalClass::OutcomeUnknown => of(Kind::OutcomeUnknown).outcome_unknown(),
+        RejectionClass::Overloaded => problem_for(Kind::Overloaded).retry_later(),
+        RejectionClass::Unavailable => problem_for(Kind::Unavailable).retry_later(),
+        RejectionClass::NoSpace => problem_for(Kind::NoSpace),
+        RejectionClass::OutcomeUnknown => problem_for(Kind::OutcomeUnknown).outcome_unknown(),
     };
-    problem.0.reason = Some(refusal.reason);
+    problem.0.reason = Some(rejection.reason);
     // The cause of a full disk is in the answer.
     problem.0.cause =
-        refusal.cause.filter(|_| refusal.class != RefusalClass::NoSpace).map(String::from);
+        rejection.cause.filter(|_| rejection.class != RejectionClass::NoSpace).map(String::from);
     problem
 }
 
 fn from_store(error: StoreError) -> Problem {
     match error {
-        StoreError::Refused(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
+        StoreError::Rejected(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
         StoreError::TooLarge { limit } => Problem::new(
             Kind::TooLarge,
             format!("The values have more than {limit} bytes together; ask for fewer keys."),
         ),
-        StoreError::Members(reason) => Problem::new(
-            Kind::MembersUnfit,
+        StoreError::Membership(reason) => Problem::new(
+            Kind::MembershipConflict,
             format!("The nodes of the cluster can't be changed so: {reason}."),
         ),
         StoreError::Purged => Problem::new(
             Kind::ChangesPurged,
             "The changes after this cursor are not kept any more, or it is another store's; leave the cursor out, list the keys, and read on from there.",
         ),
-        StoreError::Damaged(_) => Problem::new(
+        StoreError::Corrupt(_) => Problem::new(
             Kind::Internal,
             "Stored data that this request needs is damaged; see the server's log.",
         )

@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The one that a client has given its request.
-pub(crate) fn sent(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn from_headers(headers: &HeaderMap) -> Option<HeaderValue> {
     headers
         .get(X_REQUEST_ID)
         .filter(|id| {

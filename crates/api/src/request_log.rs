@@ -14,12 +14,12 @@ use kvstore_service::{Caller, Reason};
 use crate::{operation::Operation, request_id::X_REQUEST_ID, response::Response};
 
 /// Whether there is a request log.
-pub(crate) fn is_on() -> bool {
+pub(crate) fn is_enabled() -> bool {
     tracing::enabled!(target: "requests", tracing::Level::DEBUG)
 }
 
 /// What the log will tell of a request.
-pub(crate) struct Logged {
+pub(crate) struct RequestLogEntry {
     peer: Option<SocketAddr>,
     method: Method,
     uri: Uri,
@@ -27,7 +27,7 @@ pub(crate) struct Logged {
     pub(crate) caller: OnceLock<Arc<Caller>>,
 }
 
-impl Logged {
+impl RequestLogEntry {
     pub(crate) fn new(peer: Option<SocketAddr>, request: &Request) -> Self {
         Self {
             peer,
@@ -38,7 +38,7 @@ impl Logged {
     }
 
     /// Writes the line.
-    pub(crate) fn answered(&self, operation: Operation, response: &Response, started: Instant) {
+    pub(crate) fn log_response(&self, operation: Operation, response: &Response, started: Instant) {
         tracing::debug!(
             target: "requests",
             peer = self.peer.map(tracing::field::display),
@@ -47,10 +47,10 @@ impl Logged {
             path = self.uri.path(),
             operation = operation.name(),
             status = response.status().as_u16(),
-            reason = response.extensions().get::<Reason>().map(|reason| reason.word()),
+            reason = response.extensions().get::<Reason>().map(|reason| reason.code()),
             micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX),
             request_id = response.headers().get(X_REQUEST_ID).and_then(|id: &HeaderValue| id.to_str().ok()),
-            "answered"
+            "request completed"
         );
     }
 }

@@ -11,8 +11,9 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use kvstore_net::{
-    BUFFER_BYTES_MAX, Closing, ConnectionLimit, End, GuardedIo, ListenerOptions, Place, Protocol,
-    SendTimeouts, Serves, Stream, Tls, TlsConfig, Watch, listen,
+    AllowedRequests, BUFFER_BYTES_MAX, CloseReason, ConnectionCloser, ConnectionLimit,
+    ConnectionPermit, GuardedIo, ListenerOptions, Protocol, RequestTracker, SendTimeouts, Stream,
+    Tls, TlsConfig, listen,
 };
 use kvstore_service::{Budget, Reason};
 use kvstore_types::limits;
@@ -21,19 +22,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     app::App,
-    cluster_link::Link,
-    fast_path::{self, FastPath, Idle, Left},
-    hyper_turn::{HyperTurn, Turn},
+    fast_path::{self, FastPath, FastPathExit, IdleTimeout},
+    hyper_fallback::{HyperExit, HyperFallback},
     limits::{
-        EVENTS_UNREAD_SECONDS_MAX, HEAD_BYTES_MAX, HEADER_TIMEOUT_MS_DEFAULT,
+        EVENTS_UNREAD_SECONDS_MAX, HEADER_BYTES_MAX, HEADER_TIMEOUT_MS_DEFAULT,
         SEND_TIMEOUT_MS_DEFAULT,
     },
+    peer_upgrade::PeerUpgrade,
     problem::Problem,
     request_log,
 };
 
 /// The answer to plain HTTP at a port with TLS.
-const WITHOUT_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: 58\r\nconnection: close\r\n\r\n\
+const TLS_REQUIRED_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: 58\r\nconnection: close\r\n\r\n\
     This port speaks HTTPS. Begin the URL with https:// here.\n";
 
 /// Limits of serving.
@@ -80,11 +81,13 @@ pub fn serve(
         options.tls.clone().map(|config| Tls { config, handshake_timeout: options.header_timeout });
     let limits =
         ListenerOptions { connections: options.connections.clone(), drain: options.drain, tls };
-    Box::pin(async move { Ok(listen(listener, Http::new(app, &options), limits, shutdown).await) })
+    Box::pin(async move {
+        Ok(listen(listener, HttpProtocol::new(app, &options), limits, shutdown).await)
+    })
 }
 
 /// The protocol.
-struct Http {
+struct HttpProtocol {
     http: http1::Builder,
     /// The same for one request per connection.
     http_once: http1::Builder,
@@ -95,15 +98,15 @@ struct Http {
     idle_timeout: Duration,
 }
 
-impl Http {
+impl HttpProtocol {
     fn new(app: App, options: &ServeOptions) -> Self {
         let mut http = http1::Builder::new();
         // The number of fields is checked by the layer: hyper's own setting for it costs an allocation per request.
         http.timer(TokioTimer::new())
             .header_read_timeout(options.header_timeout)
-            .max_header_size(HEAD_BYTES_MAX)
+            .max_header_size(HEADER_BYTES_MAX)
             .max_buf_size(BUFFER_BYTES_MAX);
-        let unread = Duration::from_secs(EVENTS_UNREAD_SECONDS_MAX);
+        let stall_timeout = Duration::from_secs(EVENTS_UNREAD_SECONDS_MAX);
         Self {
             http_once: http.clone().keep_alive(false).clone(),
             http,
@@ -112,77 +115,86 @@ impl Http {
             app,
             idle_timeout: options.header_timeout,
             timeouts: SendTimeouts {
-                answer: options.send_timeout,
-                endless: options.send_timeout.min(unread),
+                response: options.send_timeout,
+                streaming: options.send_timeout.min(stall_timeout),
             },
         }
     }
 }
 
-impl Protocol for Http {
-    async fn serve(&self, stream: Stream, place: Place, serves: Serves, closing: &Closing) {
-        let app =
-            &self.app.with_peer(request_log::is_on().then(|| stream.peer_addr().ok()).flatten());
-        let watch = Arc::new(Watch::new(&place));
-        let mut buffers = self.buffers.nothing();
+impl Protocol for HttpProtocol {
+    async fn serve(
+        &self,
+        stream: Stream,
+        permit: ConnectionPermit,
+        serves: AllowedRequests,
+        closing: &ConnectionCloser,
+    ) {
+        let app = &self
+            .app
+            .with_peer(request_log::is_enabled().then(|| stream.peer_addr().ok()).flatten());
+        let watch = Arc::new(RequestTracker::new(&permit));
+        let mut buffers = self.buffers.empty_reservation();
         let mut io = GuardedIo::new(stream, Arc::clone(&watch), self.timeouts, move |bytes| {
-            buffers.set(bytes)
+            buffers.resize(bytes)
         })
-        .shared(fast_path::wants);
+        .with_handoff(fast_path::can_handle);
         let mut fast_path = FastPath::new(app, &watch, closing);
         let mut timer = pin!(tokio::time::sleep(self.idle_timeout));
         loop {
-            let mut answer = None;
-            if serves == Serves::All {
-                let idle = Idle { timer: timer.as_mut(), limit: self.idle_timeout };
+            let mut response = None;
+            if serves == AllowedRequests::All {
+                let idle = IdleTimeout { timer: timer.as_mut(), limit: self.idle_timeout };
                 let end = {
-                    let mut plain = pin!(fast_path.serve(&mut io, idle));
-                    closing.drive(&place, &watch, &mut plain, |_| ()).await
+                    let mut serving = pin!(fast_path.serve(&mut io, idle));
+                    closing.drive(&permit, &watch, &mut serving, |_| ()).await
                 };
                 match end {
-                    End::Protocol(Ok(Left::Rest(bytes, made))) => {
-                        answer = made;
+                    CloseReason::Protocol(Ok(FastPathExit::Fallback(bytes, pending))) => {
+                        response = pending;
                         io.unread(bytes);
                     }
-                    End::Protocol(_) | End::Evicted | End::Cut => return,
+                    CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => {
+                        return;
+                    }
                 }
             }
-            let turn = HyperTurn {
-                http: if serves == Serves::All { &self.http } else { &self.http_once },
+            let fallback = HyperFallback {
+                http: if serves == AllowedRequests::All { &self.http } else { &self.http_once },
                 app,
                 serves,
-                answer,
+                response,
             };
-            match turn.serve(io, &watch, &place, closing).await {
-                Turn::Wanted(back) => io = back,
-                Turn::Ended => return,
-                Turn::Linked(Link(take), io) => {
-                    drop(place);
-                    return take(io.into_inner());
+            match fallback.serve(io, &watch, &permit, closing).await {
+                HyperExit::FastPath(returned) => io = returned,
+                HyperExit::Ended => return,
+                HyperExit::Upgraded(PeerUpgrade(handle_peer), io) => {
+                    drop(permit);
+                    return handle_peer(io.into_inner());
                 }
-                Turn::Lingers(io) => {
-                    drop(place);
+                HyperExit::Lingering(io) => {
+                    drop(permit);
                     // What is left is a body, not a head, which would take memory.
-                    watch.begin();
+                    watch.start_request();
                     return closing.linger(io).await;
                 }
-                Turn::Refused(io, problem) => {
-                    drop(place);
-                    return closing.refuse(io, &problem.into_bytes()).await;
+                HyperExit::Rejected(io, problem) => {
+                    drop(permit);
+                    return closing.reject(io, &problem.into_bytes()).await;
                 }
             }
         }
     }
 
-    fn refusal(&self) -> Vec<u8> {
+    fn overload_response(&self) -> Vec<u8> {
         Problem::from(Reason::TooManyConnections).into_bytes()
     }
 
-    fn refusal_without_tls(&self) -> Vec<u8> {
-        WITHOUT_TLS.into()
+    fn tls_required_response(&self) -> Vec<u8> {
+        TLS_REQUIRED_RESPONSE.into()
     }
 
     fn stop_waiting(&self) {
-        self.app.stop_listeners();
+        self.app.stop_watchers();
     }
 }

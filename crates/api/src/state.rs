@@ -6,11 +6,12 @@ use bytes::Bytes;
 use kvstore_service::{Service, Session};
 
 use crate::{
-    allowed_hosts::Hosts, leaving::Leaving, metrics::Metrics, options::ApiOptions, origins::Origins,
+    allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
+    origins::AllowedOrigins, readiness::Readiness,
 };
 
 /// The OpenAPI document in both its forms, each made when it is first asked for.
-pub(crate) struct Document {
+pub(crate) struct OpenApiDocument {
     pub(crate) json: LazyLock<Bytes>,
     pub(crate) yaml: LazyLock<Bytes>,
 }
@@ -18,45 +19,45 @@ pub(crate) struct Document {
 /// The API for one request.
 pub(crate) struct Api<'a> {
     pub(crate) service: Session<'a>,
-    shared: &'a Shared,
+    shared: &'a ApiState,
 }
 
 impl Deref for Api<'_> {
-    type Target = Shared;
+    type Target = ApiState;
 
-    fn deref(&self) -> &Shared {
+    fn deref(&self) -> &ApiState {
         self.shared
     }
 }
 
 /// The service, the options and what is derived from them once.
-pub(crate) struct Shared {
+pub(crate) struct ApiState {
     pub(crate) service: Service,
     pub(crate) options: ApiOptions,
-    pub(crate) hosts: Hosts,
-    pub(crate) origins: Origins,
-    pub(crate) metrics: Metrics,
-    pub(crate) leaving: Leaving,
-    pub(crate) document: Document,
+    pub(crate) hosts: AllowedHosts,
+    pub(crate) origins: AllowedOrigins,
+    pub(crate) metrics: RequestMetrics,
+    pub(crate) readiness: Readiness,
+    pub(crate) document: OpenApiDocument,
     /// Whether the server has a token of its own.
     pub(crate) needs_token: bool,
 }
 
-impl Shared {
+impl ApiState {
     /// The API for an admitted request.
-    pub(crate) const fn of<'a>(&'a self, session: Session<'a>) -> Api<'a> {
+    pub(crate) const fn with_session<'a>(&'a self, session: Session<'a>) -> Api<'a> {
         Api { service: session, shared: self }
     }
 
-    pub(crate) fn new(service: Service, options: ApiOptions, document: Document) -> Self {
-        let needs_token = service.known_tokens().has_own();
+    pub(crate) fn new(service: Service, options: ApiOptions, document: OpenApiDocument) -> Self {
+        let needs_token = service.token_cache().has_root();
         Self {
             service,
-            hosts: Hosts::new(&options, needs_token),
-            origins: Origins::new(&options.cors_origins),
+            hosts: AllowedHosts::new(&options, needs_token),
+            origins: AllowedOrigins::new(&options.cors_origins),
             options,
-            metrics: Metrics::new(),
-            leaving: Leaving::new(),
+            metrics: RequestMetrics::new(),
+            readiness: Readiness::new(),
             document,
             needs_token,
         }

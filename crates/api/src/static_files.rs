@@ -27,13 +27,13 @@ const SVG: &str = "image/svg+xml";
 pub(crate) struct Asset {
     /// Its name after `ASSETS_PATH`.
     pub(crate) name: &'static str,
-    media: &'static str,
+    media_type: &'static str,
     pub(crate) bytes: &'static [u8],
     etag: OnceLock<HeaderValue>,
 }
 
-const fn asset(name: &'static str, media: &'static str, bytes: &'static [u8]) -> Asset {
-    Asset { name, media, bytes, etag: OnceLock::new() }
+const fn asset(name: &'static str, media_type: &'static str, bytes: &'static [u8]) -> Asset {
+    Asset { name, media_type, bytes, etag: OnceLock::new() }
 }
 
 /// A file that lies in `web/` under the name that it is served by.
@@ -131,9 +131,12 @@ pub(crate) fn find(name: &str) -> Option<&'static Asset> {
 ///
 /// # Errors
 /// 412 where another version is wanted.
-pub(crate) fn answer(asset: &'static Asset, headers: &HeaderMap) -> Result<Response, Problem> {
-    let etag = asset.etag.get_or_init(|| tag(asset.bytes));
-    let precondition = conditions::of_read(headers, || etag.clone(), None);
+pub(crate) fn asset_response(
+    asset: &'static Asset,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    let etag = asset.etag.get_or_init(|| content_etag(asset.bytes));
+    let precondition = conditions::evaluate_read(headers, || etag.clone(), None);
     if precondition == Precondition::Failed {
         return Err(Problem::new(
             Kind::PreconditionFailed,
@@ -149,7 +152,9 @@ pub(crate) fn answer(asset: &'static Asset, headers: &HeaderMap) -> Result<Respo
     if unchanged {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     } else {
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(asset.media));
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type));
     }
     let headers = response.headers_mut();
     headers.insert(header::ETAG, etag.clone());
@@ -159,14 +164,14 @@ pub(crate) fn answer(asset: &'static Asset, headers: &HeaderMap) -> Result<Respo
 }
 
 /// An ETag that tells the content.
-fn tag(bytes: &[u8]) -> HeaderValue {
+fn content_etag(bytes: &[u8]) -> HeaderValue {
     let hash = blake3::hash(bytes).to_hex();
     let text = format!("\"{}\"", hash.get(..32).unwrap_or_default());
     HeaderValue::from_maybe_shared(Bytes::from(text)).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
 /// Lets a page load nothing but what its policy names.
-pub(crate) fn confine(mut response: Response, policy: &'static str) -> Response {
+pub(crate) fn with_security_headers(mut response: Response, policy: &'static str) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
@@ -178,12 +183,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_pages_is_served() {
-        for folder in ["", "admin/", "admin/transfer/"] {
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(folder);
-            let own = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
-            for entry in own.filter(|entry| entry.file_type().unwrap().is_file()) {
-                let name = format!("{folder}{}", entry.file_name().into_string().unwrap());
+    fn every_web_file_is_served() {
+        for directory in ["", "admin/", "admin/transfer/"] {
+            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(directory);
+            let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
+            for entry in entries.filter(|entry| entry.file_type().unwrap().is_file()) {
+                let name = format!("{directory}{}", entry.file_name().into_string().unwrap());
                 let is_page = name.ends_with(".html");
                 assert!(is_page || find(&name).is_some(), "web/{name} is not served");
             }
@@ -191,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn etags_tell_files_apart() {
-        assert_eq!(tag(b"a"), tag(b"a"));
-        assert_ne!(tag(b"a"), tag(b"b"));
+    fn etag_depends_on_content() {
+        assert_eq!(content_etag(b"a"), content_etag(b"a"));
+        assert_ne!(content_etag(b"a"), content_etag(b"b"));
     }
 }

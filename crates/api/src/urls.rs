@@ -25,19 +25,25 @@ pub(crate) enum NoRoute {
 
 /// The operation of a request. With `?key=`, what is at `/kv/` is of that key.
 pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute> {
-    let path = documented_path(method, uri.path()).ok_or(NoRoute::Path)?;
+    let path = route_template(method, uri.path()).ok_or(NoRoute::Path)?;
     let found = ROUTES.iter().find(|route| route.path == path && route.method == *method);
     match found.map(|route| route.operation) {
-        Some(Operation::ReadRange) if query::names_key(uri.query()) => Ok(Operation::ReadValue),
-        Some(Operation::HeadRange) if query::names_key(uri.query()) => Ok(Operation::HeadValue),
-        Some(Operation::DeleteRange) if query::names_key(uri.query()) => Ok(Operation::DeleteValue),
+        Some(Operation::ReadRange) if query::has_key_parameter(uri.query()) => {
+            Ok(Operation::ReadValue)
+        }
+        Some(Operation::HeadRange) if query::has_key_parameter(uri.query()) => {
+            Ok(Operation::HeadValue)
+        }
+        Some(Operation::DeleteRange) if query::has_key_parameter(uri.query()) => {
+            Ok(Operation::DeleteValue)
+        }
         Some(operation) => Ok(operation),
-        None => Err(NoRoute::Method(allowed(path, uri.path()))),
+        None => Err(NoRoute::Method(allowed_methods(path, uri.path()))),
     }
 }
 
 /// A request's path as the document writes it. A key named `batch` is a key like any other: only a POST is the batch.
-fn documented_path(method: &Method, path: &str) -> Option<&'static str> {
+fn route_template(method: &Method, path: &str) -> Option<&'static str> {
     if let Some(rest) = path.strip_prefix(KV) {
         return Some(match rest {
             "" => KV,
@@ -46,9 +52,9 @@ fn documented_path(method: &Method, path: &str) -> Option<&'static str> {
         });
     }
     let path = path.strip_suffix('/').unwrap_or(path);
-    for (beginning, documented) in [(MEMBERS, MEMBER), (TOKENS, TOKEN)] {
-        if path.strip_prefix(beginning).is_some_and(|id| !id.is_empty() && !id.contains('/')) {
-            return Some(documented);
+    for (prefix, template) in [(MEMBERS, MEMBER), (TOKENS, TOKEN)] {
+        if path.strip_prefix(prefix).is_some_and(|id| !id.is_empty() && !id.contains('/')) {
+            return Some(template);
         }
     }
     if path.strip_prefix(ASSETS_PATH).is_some_and(|name| static_files::find(name).is_some()) {
@@ -58,10 +64,10 @@ fn documented_path(method: &Method, path: &str) -> Option<&'static str> {
     known.find(|known| known.strip_suffix('/').unwrap_or(known) == path)
 }
 
-fn allowed(documented: &str, path: &str) -> String {
+fn allowed_methods(template: &str, path: &str) -> String {
     let batch = matches!(path.strip_prefix(KV), Some("batch" | "batch/"));
     let routes =
-        ROUTES.iter().filter(|route| route.path == documented || (batch && route.path == BATCH));
+        ROUTES.iter().filter(|route| route.path == template || (batch && route.path == BATCH));
     routes.map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -69,29 +75,29 @@ fn allowed(documented: &str, path: &str) -> String {
 mod tests {
     use super::*;
 
-    fn of(method: Method, uri: &'static str) -> Result<Operation, NoRoute> {
+    fn route_of(method: Method, uri: &'static str) -> Result<Operation, NoRoute> {
         operation(&method, &Uri::from_static(uri))
     }
 
     #[test]
-    fn only_a_post_is_the_batch() {
-        assert_eq!(of(Method::POST, "/kv-store/v1/kv/batch/"), Ok(Operation::Batch));
-        assert_eq!(of(Method::POST, "/kv-store/v1/kv/batch"), Ok(Operation::Batch));
-        assert_eq!(of(Method::PUT, "/kv-store/v1/kv/batch/"), Ok(Operation::PutValue));
-        assert_eq!(of(Method::GET, "/kv-store/v1/kv/batch"), Ok(Operation::ReadValue));
+    fn batch_path_is_a_key_unless_the_method_is_post() {
+        assert_eq!(route_of(Method::POST, "/kv-store/v1/kv/batch/"), Ok(Operation::Batch));
+        assert_eq!(route_of(Method::POST, "/kv-store/v1/kv/batch"), Ok(Operation::Batch));
+        assert_eq!(route_of(Method::PUT, "/kv-store/v1/kv/batch/"), Ok(Operation::PutValue));
+        assert_eq!(route_of(Method::GET, "/kv-store/v1/kv/batch"), Ok(Operation::ReadValue));
         assert_eq!(
-            of(Method::OPTIONS, "/kv-store/v1/kv/batch/"),
+            route_of(Method::OPTIONS, "/kv-store/v1/kv/batch/"),
             Err(NoRoute::Method("GET, PUT, PATCH, HEAD, DELETE, POST".into()))
         );
         assert_eq!(
-            of(Method::POST, "/kv-store/v1/kv/a/"),
+            route_of(Method::POST, "/kv-store/v1/kv/a/"),
             Err(NoRoute::Method("GET, PUT, PATCH, HEAD, DELETE".into()))
         );
     }
 
     /// Monitors that probe by HEAD reported an outage (RFC 9110, 9.1).
     #[test]
-    fn what_takes_get_takes_head() {
+    fn every_get_route_supports_head() {
         for route in ROUTES.iter().filter(|route| route.method == Method::GET) {
             assert!(
                 ROUTES.iter().any(|other| other.path == route.path && other.method == Method::HEAD),
@@ -102,11 +108,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_in_the_query_is_a_read_of_one() {
-        assert_eq!(of(Method::GET, "/kv-store/v1/kv/?limit=1"), Ok(Operation::ReadRange));
-        assert_eq!(of(Method::GET, "/kv-store/v1/kv/?raw=true&key="), Ok(Operation::ReadValue));
-        assert_eq!(of(Method::HEAD, "/kv-store/v1/kv?key=a"), Ok(Operation::HeadValue));
-        assert_eq!(of(Method::DELETE, "/kv-store/v1/kv?key=a"), Ok(Operation::DeleteValue));
-        assert_eq!(of(Method::DELETE, "/kv-store/v1/kv/?prefix=a"), Ok(Operation::DeleteRange));
+    fn key_parameter_selects_the_single_key_operation() {
+        assert_eq!(route_of(Method::GET, "/kv-store/v1/kv/?limit=1"), Ok(Operation::ReadRange));
+        assert_eq!(
+            route_of(Method::GET, "/kv-store/v1/kv/?raw=true&key="),
+            Ok(Operation::ReadValue)
+        );
+        assert_eq!(route_of(Method::HEAD, "/kv-store/v1/kv?key=a"), Ok(Operation::HeadValue));
+        assert_eq!(route_of(Method::DELETE, "/kv-store/v1/kv?key=a"), Ok(Operation::DeleteValue));
+        assert_eq!(
+            route_of(Method::DELETE, "/kv-store/v1/kv/?prefix=a"),
+            Ok(Operation::DeleteRange)
+        );
     }
 }

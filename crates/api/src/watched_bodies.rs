@@ -1,4 +1,5 @@
-//! Bodies that note in their connection's `Watch` what it waits for: the client, to go on with a request, or the end of an answer.
+//! Bodies that note in their connection's `RequestTracker` what it waits for: the client, to go on
+//! with a request, or the end of an answer.
 
 use std::{
     pin::Pin,
@@ -10,23 +11,23 @@ use axum::body::Body;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
-use kvstore_net::Watch;
+use kvstore_net::RequestTracker;
 
 /// The body of a request, which tells when the client is waited for.
-pub(crate) struct Receiving {
+pub(crate) struct WatchedRequestBody {
     body: Incoming,
-    watch: Arc<Watch>,
+    watch: Arc<RequestTracker>,
     /// Whether another request may come behind it.
     keeps_alive: bool,
 }
 
-impl Receiving {
-    pub(crate) fn new(body: Incoming, watch: Arc<Watch>, keeps_alive: bool) -> Self {
+impl WatchedRequestBody {
+    pub(crate) fn new(body: Incoming, watch: Arc<RequestTracker>, keeps_alive: bool) -> Self {
         Self { body, watch, keeps_alive }
     }
 }
 
-impl http_body::Body for Receiving {
+impl http_body::Body for WatchedRequestBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -36,12 +37,12 @@ impl http_body::Body for Receiving {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         if frame.is_pending() {
-            self.watch.seat.waits_for_client();
+            self.watch.state.mark_stalled();
         } else {
-            self.watch.seat.goes_on();
+            self.watch.state.clear_stalled();
         }
         if matches!(frame, Poll::Ready(None)) {
-            self.watch.set_between(self.keeps_alive);
+            self.watch.set_between_requests(self.keeps_alive);
         }
         frame
     }
@@ -55,25 +56,25 @@ impl http_body::Body for Receiving {
     }
 }
 
-impl Drop for Receiving {
+impl Drop for WatchedRequestBody {
     fn drop(&mut self) {
-        self.watch.seat.goes_on();
+        self.watch.state.clear_stalled();
     }
 }
 
 /// The body of an answer, which tells the connection's seat when there is no more of it.
-pub(crate) struct Answering {
+pub(crate) struct WatchedResponseBody {
     body: Body,
-    watch: Arc<Watch>,
+    watch: Arc<RequestTracker>,
 }
 
-impl Answering {
-    pub(crate) fn new(body: Body, watch: Arc<Watch>) -> Self {
+impl WatchedResponseBody {
+    pub(crate) fn new(body: Body, watch: Arc<RequestTracker>) -> Self {
         Self { body, watch }
     }
 }
 
-impl http_body::Body for Answering {
+impl http_body::Body for WatchedResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -93,8 +94,8 @@ impl http_body::Body for Answering {
     }
 }
 
-impl Drop for Answering {
+impl Drop for WatchedResponseBody {
     fn drop(&mut self) {
-        self.watch.seat.ended();
+        self.watch.state.mark_idle();
     }
 }

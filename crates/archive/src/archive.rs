@@ -26,23 +26,23 @@ use crate::{
         DOWNLOADS_IN_FLIGHT, LOG_TAIL_OBJECTS_MAX, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT,
     },
     log_object,
+    manifest::{CLAIM_SUFFIX, FILES, ManifestFile, SnapshotManifest, is_hash},
     merge::push_merging,
-    object::{FOLDERS, LOG, Object, Parsed, is_store, log_offset},
-    snapshot_list::{CLAIM_SUFFIX, FILES, ListedFile, SnapshotList, is_hash},
+    object::{ArchiveObject, LOG, ParsedPath, STORE_SUBDIRS, is_store, log_offset},
 };
 
 /// The marker object of an archive. Its absence after the first start means an unmounted or emptied place.
-pub(crate) const LABEL: &str = "kvstore-archive";
+pub(crate) const MARKER: &str = "kvstore-archive";
 pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 
 /// The archive at one place. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Archive {
     objects: Arc<dyn ObjectStore>,
-    place: Arc<str>,
+    location: Arc<str>,
     /// Whether a read that failed so is repeated.
     is_transient: fn(&object_store::Error) -> bool,
-    has_answered: Arc<AtomicBool>,
+    has_responded: Arc<AtomicBool>,
     is_directory: bool,
 }
 
@@ -62,16 +62,16 @@ pub(crate) struct StoredFile {
 
 /// The top level of an archive location.
 pub(crate) struct TopLevel {
-    pub(crate) has_label: bool,
+    pub(crate) has_marker: bool,
     pub(crate) stores: Vec<String>,
 }
 
 impl StoredFiles {
     /// Whether a file is there with its length.
-    pub(crate) fn verify(&self, file: &ListedFile) -> Result<(), ArchiveError> {
+    pub(crate) fn verify(&self, file: &ManifestFile) -> Result<(), ArchiveError> {
         match self.by_hash.get(&file.blake3).map(|stored| stored.bytes) {
             None => Err(ArchiveError::Missing(file.label())),
-            Some(bytes) if bytes != file.bytes => Err(ArchiveError::damaged(
+            Some(bytes) if bytes != file.bytes => Err(ArchiveError::corrupt(
                 &file.label(),
                 &format!("it has {bytes} of {} bytes", file.bytes),
             )),
@@ -91,7 +91,7 @@ pub fn is_archive(dir: &std::path::Path) -> bool {
             .filter_map(|file| file.file_name().into_string().ok())
     };
     let has_objects = |name: String| {
-        is_store(&name) && FOLDERS.iter().any(|folder| dir.join(&name).join(folder).is_dir())
+        is_store(&name) && STORE_SUBDIRS.iter().any(|prefix| dir.join(&name).join(prefix).is_dir())
     };
     names(dir).any(has_objects) || names(&dir.join(FILES)).any(|name| is_hash(&name))
 }
@@ -99,12 +99,12 @@ pub fn is_archive(dir: &std::path::Path) -> bool {
 impl Archive {
     /// `place` is how messages name it, and how a start knows it again.
     #[must_use]
-    pub fn new(objects: Arc<dyn ObjectStore>, place: &str) -> Self {
+    pub fn new(objects: Arc<dyn ObjectStore>, location: &str) -> Self {
         Self {
             objects,
-            place: place.into(),
+            location: location.into(),
             is_transient: |_| false,
-            has_answered: Arc::default(),
+            has_responded: Arc::default(),
             is_directory: false,
         }
     }
@@ -128,11 +128,11 @@ impl Archive {
     /// Whether a start of this store is the first one with the place.
     #[must_use]
     pub fn is_new_to(&self, source: &dyn ArchiveSource) -> bool {
-        source.place().as_deref() != Some(self.place())
+        source.saved_location().as_deref() != Some(self.location())
     }
 
     pub(crate) async fn exists(&self, path: &str) -> Result<bool, ArchiveError> {
-        count("get");
+        count_request("get");
         match self.objects.head(&path.into()).await {
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             found => Ok(found.map(|_| true)?),
@@ -141,17 +141,17 @@ impl Archive {
 
     /// As messages name it.
     #[must_use]
-    pub fn place(&self) -> &str {
-        &self.place
+    pub fn location(&self) -> &str {
+        &self.location
     }
 
     /// All objects but files. Folders that are no store's are not looked into.
-    pub(crate) async fn list(&self) -> Result<Vec<Object>, ArchiveError> {
+    pub(crate) async fn list(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
         self.read("list", || self.list_once(Vec::push)).await
     }
 
     /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs little memory.
-    pub(crate) async fn list_merged(&self) -> Result<Vec<Object>, ArchiveError> {
+    pub(crate) async fn list_merged(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
         self.read("list", || self.list_once(push_merging)).await
     }
 
@@ -160,42 +160,42 @@ impl Archive {
         &self,
         store: &Arc<str>,
         first_record: u64,
-    ) -> Result<Vec<Object>, ArchiveError> {
-        count("list");
-        let (folder, offset) = (Path::from(&**store), log_offset(store, first_record).into());
+    ) -> Result<Vec<ArchiveObject>, ArchiveError> {
+        count_request("list");
+        let (prefix, offset) = (Path::from(&**store), log_offset(store, first_record).into());
         let listing = self
             .objects
             .list_with_offset(Some(&format!("{store}/{LOG}").into()), &offset)
             .take(LOG_TAIL_OBJECTS_MAX);
         listing
             .err_into()
-            .try_filter_map(|meta| std::future::ready(parse(store, &folder, &meta)))
+            .try_filter_map(|meta| std::future::ready(parse(store, &prefix, &meta)))
             .try_collect()
             .await
     }
 
     pub(crate) async fn list_top_level(&self) -> Result<TopLevel, ArchiveError> {
-        count("list");
+        count_request("list");
         let listing = self.objects.list_with_delimiter(None).await?;
         Ok(TopLevel {
-            has_label: listing.objects.iter().any(|object| object.location.as_ref() == LABEL),
+            has_marker: listing.objects.iter().any(|object| object.location.as_ref() == MARKER),
             stores: listing
                 .common_prefixes
                 .iter()
                 .map(ToString::to_string)
-                .filter(|folder| is_store(folder))
+                .filter(|prefix| is_store(prefix))
                 .collect(),
         })
     }
 
     /// Whether `files/` contains an object that is named like one of an archive's files.
     pub(crate) async fn has_files(&self) -> Result<bool, ArchiveError> {
-        count("list");
-        let folder = Path::from(FILES);
+        count_request("list");
+        let prefix = Path::from(FILES);
         Ok(self
             .objects
-            .list(Some(&folder))
-            .try_any(|meta| std::future::ready(is_hash(below(&folder, &meta))))
+            .list(Some(&prefix))
+            .try_any(|meta| std::future::ready(is_hash(relative_name(&prefix, &meta))))
             .await?)
     }
 
@@ -205,22 +205,22 @@ impl Archive {
 
     async fn list_once(
         &self,
-        push: fn(&mut Vec<Object>, Object),
-    ) -> Result<Vec<Object>, ArchiveError> {
+        push: fn(&mut Vec<ArchiveObject>, ArchiveObject),
+    ) -> Result<Vec<ArchiveObject>, ArchiveError> {
         let mut objects = Vec::new();
-        for folder in self
+        for prefix in self
             .objects
             .list_with_delimiter(None)
             .await?
             .common_prefixes
             .iter()
-            .filter(|folder| is_store(folder.as_ref()))
+            .filter(|prefix| is_store(prefix.as_ref()))
         {
-            count("list");
+            count_request("list");
             let (store, mut listing) =
-                (Arc::from(folder.as_ref()), self.objects.list(Some(folder)));
+                (Arc::from(prefix.as_ref()), self.objects.list(Some(prefix)));
             while let Some(meta) = listing.try_next().await? {
-                if let Some(object) = parse(&store, folder, &meta)? {
+                if let Some(object) = parse(&store, prefix, &meta)? {
                     push(&mut objects, object);
                 }
             }
@@ -229,33 +229,33 @@ impl Archive {
     }
 
     async fn list_files_once(&self) -> Result<StoredFiles, ArchiveError> {
-        let (folder, mut files) = (Path::from(FILES), StoredFiles::default());
-        let mut listing = self.objects.list(Some(&folder));
+        let (prefix, mut files) = (Path::from(FILES), StoredFiles::default());
+        let mut listing = self.objects.list(Some(&prefix));
         while let Some(meta) = listing.try_next().await? {
-            let name = below(&folder, &meta);
+            let name = relative_name(&prefix, &meta);
             if is_hash(name) {
                 files.by_hash.insert(
                     name.to_owned(),
-                    StoredFile { bytes: meta.size, written: written(&meta) },
+                    StoredFile { bytes: meta.size, written: last_modified(&meta) },
                 );
             } else if name.strip_suffix(CLAIM_SUFFIX).is_some_and(is_hash) {
-                files.claims.push((meta.location.to_string(), written(&meta)));
+                files.claims.push((meta.location.to_string(), last_modified(&meta)));
             }
         }
         Ok(files)
     }
 
     pub(crate) async fn put(&self, path: String, contents: Bytes) -> Result<(), ArchiveError> {
-        count("put");
+        count_request("put");
         self.objects.put(&path.into(), contents.into()).await?;
         Ok(())
     }
 
-    pub(crate) async fn begin_parts(
+    pub(crate) async fn begin_multipart_upload(
         &self,
         path: String,
     ) -> Result<Box<dyn MultipartUpload>, ArchiveError> {
-        count("put");
+        count_request("put");
         Ok(self.objects.put_multipart(&path.into()).await?)
     }
 
@@ -264,7 +264,7 @@ impl Archive {
         if paths.is_empty() {
             return Ok(());
         }
-        count("delete");
+        count_request("delete");
         let mut deleted = self
             .objects
             .delete_stream(stream::iter(paths.into_iter().map(|path| Ok(path.into()))).boxed());
@@ -278,7 +278,10 @@ impl Archive {
     }
 
     /// Deletes objects in their order. A merged object is first expanded to the stored objects that it represents.
-    pub(crate) async fn delete_objects(&self, objects: &[&Object]) -> Result<(), ArchiveError> {
+    pub(crate) async fn delete_objects(
+        &self,
+        objects: &[&ArchiveObject],
+    ) -> Result<(), ArchiveError> {
         let mut paths = Vec::new();
         for object in objects {
             if object.count == 1 {
@@ -286,24 +289,32 @@ impl Archive {
                 continue;
             }
             let listed = self.list_log_from(&object.store, object.first()).await?;
-            paths.extend(listed.iter().filter(|part| object.has(part.last)).map(Object::to_string));
+            paths.extend(
+                listed.iter().filter(|part| object.covers(part.last)).map(ArchiveObject::to_string),
+            );
             self.delete(std::mem::take(&mut paths)).await?;
         }
         self.delete(paths).await
     }
 
-    pub(crate) async fn read_log(&self, object: &Object) -> Result<Vec<LogRecord>, ArchiveError> {
+    pub(crate) async fn read_log(
+        &self,
+        object: &ArchiveObject,
+    ) -> Result<Vec<LogRecord>, ArchiveError> {
         log_object::decode(object, &self.get(&object.to_string()).await?)
     }
 
-    pub(crate) async fn read_list(&self, object: &Object) -> Result<SnapshotList, ArchiveError> {
-        SnapshotList::decode(object, &self.get(&object.to_string()).await?)
+    pub(crate) async fn read_manifest(
+        &self,
+        object: &ArchiveObject,
+    ) -> Result<SnapshotManifest, ArchiveError> {
+        SnapshotManifest::decode(object, &self.get(&object.to_string()).await?)
     }
 
     /// The records of these objects, in their order; several are downloaded at one time.
     pub(crate) fn read_logs(
         &self,
-        objects: Vec<Object>,
+        objects: Vec<ArchiveObject>,
     ) -> impl Stream<Item = Result<Vec<LogRecord>, ArchiveError>> + use<> {
         let archive = self.clone();
         in_order(objects.into_iter().map(move |object| {
@@ -315,7 +326,7 @@ impl Archive {
     /// All parts of these files, in their order; several are downloaded at one time. [`parts`] says which belong to a file.
     pub(crate) fn read_files(
         &self,
-        files: Vec<ListedFile>,
+        files: Vec<ManifestFile>,
     ) -> impl Stream<Item = Result<Bytes, ArchiveError>> + use<> {
         let archive = self.clone();
         let ranges = files
@@ -329,7 +340,7 @@ impl Archive {
                     archive
                         .objects
                         .get_range(&path, range.clone())
-                        .map_err(|error| missing(error, file.label()))
+                        .map_err(|error| map_not_found(error, file.label()))
                 };
                 archive.read("get", get).await
             }
@@ -342,7 +353,7 @@ impl Archive {
             self.objects
                 .get(&path)
                 .and_then(GetResult::bytes)
-                .map_err(|error| missing(error, path.to_string()))
+                .map_err(|error| map_not_found(error, path.to_string()))
         })
         .await
     }
@@ -355,23 +366,23 @@ impl Archive {
     where
         F: Future<Output = Result<T, ArchiveError>>,
     {
-        let mut failed = None;
+        let mut first_failure = None;
         loop {
-            count(operation);
+            count_request(operation);
             match request().await {
                 Err(ArchiveError::Storage(error)) => {
                     let has_time =
-                        failed.get_or_insert_with(Instant::now).elapsed() < READ_RETRY_MAX;
+                        first_failure.get_or_insert_with(Instant::now).elapsed() < READ_RETRY_MAX;
                     if !(has_time
                         && (self.is_transient)(&error)
-                        && self.has_answered.load(Ordering::Relaxed))
+                        && self.has_responded.load(Ordering::Relaxed))
                     {
                         return Err(error.into());
                     }
                 }
-                answer => {
-                    self.has_answered.store(true, Ordering::Relaxed);
-                    return answer;
+                result => {
+                    self.has_responded.store(true, Ordering::Relaxed);
+                    return result;
                 }
             }
             tokio::time::sleep(READ_RETRY_WAIT).await;
@@ -385,7 +396,7 @@ pub(crate) fn parts(bytes: u64) -> impl Iterator<Item = Range<u64>> {
         .map(move |part| part * PART_BYTES..bytes.min((part + 1) * PART_BYTES))
 }
 
-pub(crate) fn count(operation: &'static str) {
+pub(crate) fn count_request(operation: &'static str) {
     metrics::counter!(REQUESTS_METRIC, "operation" => operation).increment(1);
 }
 
@@ -401,19 +412,19 @@ fn in_order<T: Send + 'static>(
 /// Parses an object in the folder of a store. Returns `None` for an object that kvstore did not write.
 fn parse(
     store: &Arc<str>,
-    folder: &Path,
+    prefix: &Path,
     meta: &ObjectMeta,
-) -> Result<Option<Object>, ArchiveError> {
-    match Object::parse(store, below(folder, meta)) {
-        Parsed::Object(object) => {
-            Ok(Some(Object { written: written(meta), bytes: meta.size, ..object }))
+) -> Result<Option<ArchiveObject>, ArchiveError> {
+    match ArchiveObject::parse(store, relative_name(prefix, meta)) {
+        ParsedPath::Object(object) => {
+            Ok(Some(ArchiveObject { written: last_modified(meta), bytes: meta.size, ..object }))
         }
-        Parsed::Unknown => Err(ArchiveError::Newer(meta.location.to_string())),
-        Parsed::Foreign => Ok(None),
+        ParsedPath::Unknown => Err(ArchiveError::Newer(meta.location.to_string())),
+        ParsedPath::Foreign => Ok(None),
     }
 }
 
-fn missing(error: object_store::Error, label: String) -> ArchiveError {
+fn map_not_found(error: object_store::Error, label: String) -> ArchiveError {
     if matches!(error, object_store::Error::NotFound { .. }) {
         ArchiveError::Missing(label)
     } else {
@@ -421,10 +432,10 @@ fn missing(error: object_store::Error, label: String) -> ArchiveError {
     }
 }
 
-fn below<'a>(folder: &Path, meta: &'a ObjectMeta) -> &'a str {
-    meta.location.as_ref().get(folder.as_ref().len() + 1..).unwrap_or_default()
+fn relative_name<'a>(prefix: &Path, meta: &'a ObjectMeta) -> &'a str {
+    meta.location.as_ref().get(prefix.as_ref().len() + 1..).unwrap_or_default()
 }
 
-fn written(meta: &ObjectMeta) -> Timestamp {
+fn last_modified(meta: &ObjectMeta) -> Timestamp {
     Timestamp::from_micros(meta.last_modified.timestamp_micros())
 }

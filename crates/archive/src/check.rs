@@ -13,10 +13,10 @@ use crate::{
     archive::Archive,
     error::ArchiveError,
     history::{History, histories},
-    object::Object,
+    manifest::ManifestFile,
+    object::ArchiveObject,
+    restorable_range::{RestorableRange, restorable_ranges},
     restore::receive,
-    snapshot_list::ListedFile,
-    span::{Span, spans},
 };
 
 /// A server takes a file for sound that has its name and its length.
@@ -31,20 +31,20 @@ pub struct CheckedArchive {
     /// Its items are objects.
     pub read: CheckProgress,
     /// What can be restored without the objects at fault: the newest history first, and of each the oldest span.
-    pub spans: Vec<Span>,
+    pub ranges: Vec<RestorableRange>,
 }
 
 /// An object that can't be used, and the paths of the log objects or lists that are of no use without it.
-struct Fault {
+struct ObjectError {
     error: ArchiveError,
-    spoils: Vec<String>,
+    affected: Vec<String>,
 }
 
-struct Check<'a> {
+struct ArchiveChecker<'a> {
     archive: &'a Archive,
     observer: &'a mut dyn CheckObserver,
     read: CheckProgress,
-    faults: Vec<Fault>,
+    errors: Vec<ObjectError>,
 }
 
 /// Reads all of an archive. Damage is a finding, not an error. A server may write to it meanwhile.
@@ -57,31 +57,34 @@ pub async fn check(
 ) -> Result<CheckedArchive, ArchiveError> {
     let objects = archive.list().await?;
     if objects.is_empty() {
-        return Err(ArchiveError::Empty(archive.place().to_owned()));
+        return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
-    let mut check = Check { archive, observer, read: CheckProgress::default(), faults: Vec::new() };
-    let (log, others): (Vec<_>, Vec<_>) = objects.iter().cloned().partition(Object::is_log);
+    let mut check =
+        ArchiveChecker { archive, observer, read: CheckProgress::default(), errors: Vec::new() };
+    let (log, others): (Vec<_>, Vec<_>) = objects.iter().cloned().partition(ArchiveObject::is_log);
     check.read.items_expected = log.len() as u64;
     check.snapshots(others.iter().filter(|object| object.is_snapshot())).await?;
     check.log(log).await?;
-    let Check { observer, read, mut faults, .. } = check;
+    let ArchiveChecker { observer, read, mut errors, .. } = check;
 
     // What retention has deleted meanwhile is no loss, nor is what a listing missed beside an upload.
     let later = archive.list().await?;
     let (paths, later_losses): (HashSet<_>, _) =
-        (later.iter().map(Object::to_string).collect(), losses(&histories(&later)));
-    faults.retain(|fault| fault.spoils.iter().any(|path| paths.contains(path)));
+        (later.iter().map(ArchiveObject::to_string).collect(), losses(&histories(&later)));
+    errors.retain(|failure| failure.affected.iter().any(|path| paths.contains(path)));
     let histories_before = histories(&objects);
     let losses = losses(&histories_before).into_iter().filter(|loss| later_losses.contains(loss));
-    let spoilt: HashSet<_> = faults.iter().flat_map(|fault| &fault.spoils).collect();
-    let is_sound = |object: &Object| {
-        paths.contains(&object.to_string()) && !spoilt.contains(&object.to_string())
+    let unusable: HashSet<_> = errors.iter().flat_map(|failure| &failure.affected).collect();
+    let is_intact = |object: &ArchiveObject| {
+        paths.contains(&object.to_string()) && !unusable.contains(&object.to_string())
     };
-    let spans: Vec<_> =
-        histories_before.iter().flat_map(|history| spans(&history.retaining(is_sound))).collect();
+    let ranges: Vec<_> = histories_before
+        .iter()
+        .flat_map(|history| restorable_ranges(&history.retaining(is_intact)))
+        .collect();
     let reaches_end = |newest: &History<'_>| {
-        spans.iter().any(|span| {
-            span.history == newest.id() && span.to.revision == newest.end.position.revision
+        ranges.iter().any(|range| {
+            range.history == newest.id() && range.to.revision == newest.end.position.revision
         })
     };
     let advice = if histories_before.first().is_some_and(reaches_end) {
@@ -89,26 +92,30 @@ pub async fn check(
     } else {
         SNAPSHOT_REMEDY
     };
-    for what in faults.iter().map(|fault| fault.error.to_string()).chain(losses) {
-        let what = if what.ends_with(FILE_REMEDY) { what } else { format!("{what}. {advice}") };
-        observer.finding(Finding { place: "the archive".into(), key: None, what });
+    for description in errors.iter().map(|failure| failure.error.to_string()).chain(losses) {
+        let description = if description.ends_with(FILE_REMEDY) {
+            description
+        } else {
+            format!("{description}. {advice}")
+        };
+        observer.finding(Finding { location: "the archive".into(), key: None, description });
     }
     notes(&histories_before).into_iter().for_each(|note| observer.note(note));
-    Ok(CheckedArchive { read, spans })
+    Ok(CheckedArchive { read, ranges })
 }
 
-impl Check<'_> {
+impl ArchiveChecker<'_> {
     async fn snapshots(
         &mut self,
-        snapshots: impl Iterator<Item = &Object>,
+        snapshots: impl Iterator<Item = &ArchiveObject>,
     ) -> Result<(), ArchiveError> {
-        let mut files: BTreeMap<String, (ListedFile, Vec<String>)> = BTreeMap::new();
+        let mut files: BTreeMap<String, (ManifestFile, Vec<String>)> = BTreeMap::new();
         for snapshot in snapshots {
-            let list = self.archive.read_list(snapshot).await;
+            let manifest = self.archive.read_manifest(snapshot).await;
             for file in self
-                .sound(list, vec![snapshot.to_string()])?
+                .record_error(manifest, vec![snapshot.to_string()])?
                 .into_iter()
-                .flat_map(|list| list.files)
+                .flat_map(|manifest| manifest.files)
             {
                 files
                     .entry(file.blake3.clone())
@@ -118,45 +125,47 @@ impl Check<'_> {
             }
         }
         let (stored, mut present) = (self.archive.list_files().await?, Vec::new());
-        for (file, lists) in files.into_values() {
-            present
-                .extend(self.sound(stored.verify(&file), lists.clone())?.map(|()| (file, lists)));
+        for (file, manifests) in files.into_values() {
+            present.extend(
+                self.record_error(stored.verify(&file), manifests.clone())?
+                    .map(|()| (file, manifests)),
+            );
         }
         self.read.items_expected += present.len() as u64;
         let mut downloads =
             pin!(self.archive.read_files(present.iter().map(|(file, _)| file.clone()).collect()));
-        for (file, lists) in present {
+        for (file, manifests) in present {
             let received = receive(&file, downloads.as_mut(), &mut |_| Ok(())).await;
             let with_remedy = received.map_err(|error| match error {
-                ArchiveError::Damaged { object, reason } => {
-                    ArchiveError::Damaged { object, reason: format!("{reason}. {FILE_REMEDY}") }
+                ArchiveError::Corrupt { object, reason } => {
+                    ArchiveError::Corrupt { object, reason: format!("{reason}. {FILE_REMEDY}") }
                 }
                 other => other,
             });
-            self.sound(with_remedy, lists)?;
+            self.record_error(with_remedy, manifests)?;
             self.advance(file.bytes);
         }
         Ok(())
     }
 
-    async fn log(&mut self, objects: Vec<Object>) -> Result<(), ArchiveError> {
+    async fn log(&mut self, objects: Vec<ArchiveObject>) -> Result<(), ArchiveError> {
         let mut downloads = pin!(self.archive.read_logs(objects.clone()));
         for object in objects {
-            self.sound(downloads.next().await.transpose(), vec![object.to_string()])?;
+            self.record_error(downloads.next().await.transpose(), vec![object.to_string()])?;
             self.advance(object.bytes);
         }
         Ok(())
     }
 
     /// Notes a fault of one object, and passes any other error on.
-    fn sound<T>(
+    fn record_error<T>(
         &mut self,
         result: Result<T, ArchiveError>,
-        spoils: Vec<String>,
+        affected: Vec<String>,
     ) -> Result<Option<T>, ArchiveError> {
         match result {
-            Err(error) if error.is_of_one_object() => {
-                self.faults.push(Fault { error, spoils });
+            Err(error) if error.affects_one_object() => {
+                self.errors.push(ObjectError { error, affected });
                 Ok(None)
             }
             other => other.map(Some),
@@ -196,8 +205,8 @@ fn notes(histories: &[History<'_>]) -> Vec<String> {
             )
         };
         notes.extend(marked.map(|(records, _)| gap(records.into_inner())));
-        let beside = histories.iter().skip(at + 1).filter(|other| history.is_rival_of(other));
-        notes.extend(beside.map(|other| {
+        let rivals = histories.iter().skip(at + 1).filter(|other| history.conflicts_with(other));
+        notes.extend(rivals.map(|other| {
             format!(
                 "the histories {id} and {} were written side by side, or either may be the newer one; a restore needs --history",
                 other.id()

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use crate::{
     archive::Archive,
     error::ArchiveError,
-    snapshot_list::{CLAIM_SUFFIX, FILES},
+    manifest::{CLAIM_SUFFIX, FILES},
 };
 
 /// Stores a claim on these files and returns its path, or `None` if there are no files.

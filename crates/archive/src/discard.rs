@@ -10,14 +10,14 @@ use crate::{
     error::ArchiveError,
     history::{History, HistoryId, histories},
     log_object,
-    object::Object,
-    scan::Scan,
+    object::ArchiveObject,
+    scan::ArchiveScan,
 };
 
 /// A planned deletion, which the operator can inspect before it is applied.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Discard {
+pub struct DiscardPlan {
     pub history: HistoryId,
     /// The first and last revision that no other history contains, if there are any.
     pub revisions: Option<(Revision, Revision)>,
@@ -26,18 +26,19 @@ pub struct Discard {
     /// When the history last received an upload.
     pub last_upload: Timestamp,
     /// The objects that belong only to this history.
-    exclusive: Vec<Object>,
+    exclusive: Vec<ArchiveObject>,
     /// Log objects in which another history branches off, each with the last record that is still needed.
-    shared: Vec<(Object, u64)>,
+    shared: Vec<(ArchiveObject, u64)>,
 }
 
-impl Discard {
+impl DiscardPlan {
     /// Plans the deletion of a history without changing anything.
     ///
     /// # Errors
     /// The object store fails, the history does not exist, or no other history can be restored.
     pub async fn plan(archive: &Archive, id: HistoryId) -> Result<Self, ArchiveError> {
-        Self::from_scan(archive, &Scan::read(archive, archive.list().await?).await?, id).await
+        Self::from_scan(archive, &ArchiveScan::read(archive, archive.list().await?).await?, id)
+            .await
     }
 
     /// Deletes the history and returns the number of deleted objects.
@@ -45,14 +46,14 @@ impl Discard {
     /// # Errors
     /// The object store fails, or the history has changed since the plan was made.
     pub async fn apply(self, archive: &Archive) -> Result<usize, ArchiveError> {
-        let scan = Scan::read(archive, archive.list().await?).await?;
+        let scan = ArchiveScan::read(archive, archive.list().await?).await?;
         let current = Self::from_scan(archive, &scan, self.history).await?;
         if (&current.exclusive, &current.shared) != (&self.exclusive, &self.shared) {
             let reason = format!(
                 "history {} has changed, so a server is still writing to it. Stop that server first",
                 self.history
             );
-            return Err(ArchiveError::Refused(reason));
+            return Err(ArchiveError::Rejected(reason));
         }
         for (object, last) in &self.shared {
             store_prefix(archive, object, *last).await?;
@@ -66,19 +67,19 @@ impl Discard {
 
     async fn from_scan(
         archive: &Archive,
-        scan: &Scan,
+        scan: &ArchiveScan,
         id: HistoryId,
     ) -> Result<Self, ArchiveError> {
-        let (histories, location) = (histories(&scan.objects), archive.place());
+        let (histories, location) = (histories(&scan.objects), archive.location());
         let (target, others): (Vec<&History<'_>>, Vec<_>) =
             histories.iter().partition(|history| history.id() == id);
         let Some(target) = target.first() else {
-            return Err(ArchiveError::Refused(format!(
+            return Err(ArchiveError::Rejected(format!(
                 "{location} has no history {id}. Run `kvstore archive status` to list its histories"
             )));
         };
         if others.iter().all(|other| scan.restorable(other).is_empty()) {
-            return Err(ArchiveError::Refused(format!(
+            return Err(ArchiveError::Rejected(format!(
                 "history {id} is the only restorable history in {location}, so it was not discarded. If a server reports that it lacks writes \
                  of this history, write any key to that server first, which gives the server a separate history"
             )));
@@ -87,7 +88,7 @@ impl Discard {
             others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
         let (shared, exclusive): (Vec<_>, Vec<_>) =
             target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
-        let needed_until = |object: &Object| {
+        let needed_until = |object: &ArchiveObject| {
             others.iter().map(|other| other.last_of(object).number).max().unwrap_or_default()
         };
         let shared = shared.into_iter().filter(|object| needed_until(object) < object.last.number);
@@ -95,7 +96,7 @@ impl Discard {
         for other in &others {
             missing.push(
                 Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] }
-                    .lacks(archive, target)
+                    .missing_writes(archive, target)
                     .await?,
             );
         }
@@ -116,7 +117,11 @@ impl Discard {
 }
 
 /// Stores the records of a log object up to `last` as a new object.
-async fn store_prefix(archive: &Archive, object: &Object, last: u64) -> Result<(), ArchiveError> {
+async fn store_prefix(
+    archive: &Archive,
+    object: &ArchiveObject,
+    last: u64,
+) -> Result<(), ArchiveError> {
     let mut records = archive.read_log(object).await?;
     records.retain(|record| record.id.number <= last);
     let before = (object.before().unwrap_or_default(), object.lowest());

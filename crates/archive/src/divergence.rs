@@ -12,7 +12,7 @@ use crate::{
     archive::Archive,
     error::ArchiveError,
     history::{History, HistoryId, histories},
-    object::Object,
+    object::ArchiveObject,
 };
 
 /// The writes of another history that a store does not contain.
@@ -42,14 +42,14 @@ pub(crate) struct Ancestry<'a> {
 
 impl Ancestry<'_> {
     /// The writes of `other` that the store lacks, unless an operator deliberately left them behind.
-    pub(crate) async fn lacks(
+    pub(crate) async fn missing_writes(
         &self,
         archive: &Archive,
         other: &History<'_>,
     ) -> Result<Option<MissingWrites>, ArchiveError> {
         // A history that received uploads after it was left behind still has a running server.
         if self.abandoned.contains(&other.end.last)
-            && self.history.is_none_or(|own| other.written <= own.parted_from(other))
+            && self.history.is_none_or(|own| other.written <= own.diverged_at(other))
         {
             return Ok(None);
         }
@@ -67,7 +67,7 @@ impl Ancestry<'_> {
         archive: &Archive,
         other: &History<'_>,
     ) -> Result<Revision, ArchiveError> {
-        let shared_until = |object: &Object| {
+        let shared_until = |object: &ArchiveObject| {
             Some(
                 self.history?
                     .last_of(object)
@@ -89,7 +89,7 @@ impl Ancestry<'_> {
         }
         // The histories separate within this object. If it cannot be read, all of its writes are reported.
         let records = match archive.read_log(object).await {
-            Err(error) if error.is_of_one_object() => Vec::new(),
+            Err(error) if error.affects_one_object() => Vec::new(),
             read => read?,
         };
         let position = records

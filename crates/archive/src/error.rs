@@ -6,13 +6,13 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// A request failed.
-    #[error("{}", sentence(.0))]
+    #[error("{}", storage_message(.0))]
     Storage(object_store::Error),
     /// The place is in use by a store that this one was not made from.
     #[error(
-        "{place} holds another store, last written at {written}; restore it (`kvstore restore {place} --data-dir DIR`), or name a place of its own"
+        "{location} holds another store, last written at {written}; restore it (`kvstore restore {location} --data-dir DIR`), or name a place of its own"
     )]
-    OtherStore { place: String, written: String },
+    OtherStore { location: String, written: String },
     #[error("{0} holds no archive; name the place that `serve --archive` was given")]
     Empty(String),
     /// An object has a form that this version does not know.
@@ -23,10 +23,10 @@ pub enum ArchiveError {
     #[error("{0} is missing")]
     Missing(String),
     #[error("{object} is damaged: {reason}")]
-    Damaged { object: String, reason: String },
+    Corrupt { object: String, reason: String },
     /// What was asked for is not in the archive, or is ambiguous.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// What was asked for should be in the archive, and can't be restored.
     #[error("{0}")]
     Incomplete(String),
@@ -36,8 +36,8 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
-    pub(crate) fn damaged(object: &impl ToString, reason: &impl ToString) -> Self {
-        Self::Damaged { object: object.to_string(), reason: reason.to_string() }
+    pub(crate) fn corrupt(object: &impl ToString, reason: &impl ToString) -> Self {
+        Self::Corrupt { object: object.to_string(), reason: reason.to_string() }
     }
 
     pub(crate) fn local(error: impl ToString) -> Self {
@@ -51,8 +51,8 @@ impl ArchiveError {
     }
 
     /// Whether the fault is confined to one object, so that a restore can try another snapshot.
-    pub(crate) const fn is_of_one_object(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Damaged { .. })
+    pub(crate) const fn affects_one_object(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Corrupt { .. })
     }
 }
 
@@ -63,7 +63,7 @@ impl From<object_store::Error> for ArchiveError {
 }
 
 /// The error without the words that the library puts before it.
-fn sentence(error: &object_store::Error) -> String {
+fn storage_message(error: &object_store::Error) -> String {
     match error {
         object_store::Error::Generic { source, .. } => source.to_string(),
         other => other.to_string(),

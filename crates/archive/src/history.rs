@@ -16,7 +16,7 @@ use kvstore_types::Timestamp;
 
 use crate::{
     limits::DAY,
-    object::{Kind, Object},
+    object::{ArchiveObject, ObjectKind},
 };
 
 /// The name of a history: its last run.
@@ -42,64 +42,72 @@ impl FromStr for HistoryId {
 #[derive(Debug)]
 pub(crate) struct History<'a> {
     /// The object with its last record.
-    pub(crate) end: &'a Object,
+    pub(crate) end: &'a ArchiveObject,
     /// When its last run was last written, by the clock of the storage.
     pub(crate) written: Timestamp,
     /// The same by the clock of the store.
     pub(crate) time: Timestamp,
     /// In their order. Records are missing between each two.
-    pub(crate) stretches: Vec<Stretch<'a>>,
+    pub(crate) ranges: Vec<ContiguousRange<'a>>,
     /// Its runs, each with the last record that it has of them.
     limits: BTreeMap<u64, u64>,
 }
 
 /// Objects that have all records from one to another.
 #[derive(Debug)]
-pub(crate) struct Stretch<'a> {
+pub(crate) struct ContiguousRange<'a> {
     /// It has the records after this one.
     pub(crate) after: u64,
     pub(crate) last: u64,
     /// In the order of their first records. They may overlap.
-    pub(crate) objects: Vec<&'a Object>,
+    pub(crate) objects: Vec<&'a ArchiveObject>,
 }
 
 /// The objects of one run.
-struct Run<'a> {
-    objects: Vec<&'a Object>,
+struct Incarnation<'a> {
+    objects: Vec<&'a ArchiveObject>,
     /// The one that reaches furthest.
-    end: &'a Object,
+    end: &'a ArchiveObject,
 }
 
 /// All histories, the one that was written last first.
-pub(crate) fn histories(objects: &[Object]) -> Vec<History<'_>> {
-    let mut runs: BTreeMap<u64, Run<'_>> = BTreeMap::new();
+pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<History<'_>> {
+    let mut incarnations: BTreeMap<u64, Incarnation<'_>> = BTreeMap::new();
     for object in objects {
-        let run = runs.entry(object.last.run).or_insert(Run { objects: Vec::new(), end: object });
-        run.objects.push(object);
-        if object.last.number > run.end.last.number {
-            run.end = object;
+        let incarnation = incarnations
+            .entry(object.last.incarnation)
+            .or_insert(Incarnation { objects: Vec::new(), end: object });
+        incarnation.objects.push(object);
+        if object.last.number > incarnation.end.last.number {
+            incarnation.end = object;
         }
     }
-    let parents: BTreeMap<u64, RecordId> =
-        runs.iter().filter_map(|(id, run)| Some((*id, run.parent(&runs)?))).collect();
+    let parents: BTreeMap<u64, RecordId> = incarnations
+        .iter()
+        .filter_map(|(id, incarnation)| Some((*id, incarnation.parent(&incarnations)?)))
+        .collect();
     let reaches_end = |parent: &&RecordId| {
-        runs.get(&parent.run).is_some_and(|run| parent.number >= run.end.last.number)
+        incarnations
+            .get(&parent.incarnation)
+            .is_some_and(|incarnation| parent.number >= incarnation.end.last.number)
     };
     let continued: HashSet<u64> =
-        parents.values().filter(reaches_end).map(|parent| parent.run).collect();
-    let ends = runs.iter().filter(|(id, _)| !continued.contains(id));
-    let mut histories: Vec<_> =
-        ends.map(|(_, run)| History::ending_with(run, &runs, &parents)).collect();
+        parents.values().filter(reaches_end).map(|parent| parent.incarnation).collect();
+    let ends = incarnations.iter().filter(|(id, _)| !continued.contains(id));
+    let mut histories: Vec<_> = ends
+        .map(|(_, incarnation)| History::ending_with(incarnation, &incarnations, &parents))
+        .collect();
     histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.time)));
     histories
 }
 
-impl Run<'_> {
+impl Incarnation<'_> {
     /// The record that it goes on from, if the archive has that run.
-    fn parent(&self, runs: &BTreeMap<u64, Self>) -> Option<RecordId> {
+    fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
         let links = self.objects.iter().filter_map(|object| Some((*object, object.before()?)));
         let links = links.filter(|(_, before)| {
-            before.run != self.end.last.run && runs.contains_key(&before.run)
+            before.incarnation != self.end.last.incarnation
+                && incarnations.contains_key(&before.incarnation)
         });
         // The log knows its predecessor; a gap's marker may guess it.
         let (object, guess) =
@@ -110,7 +118,7 @@ impl Run<'_> {
                     // The object with the link is lost. What its store wrote before comes before it, so that the loss is seen.
                     let first = self.objects.iter().min_by_key(|object| object.after())?;
                     let written = self.objects.iter().map(|object| object.written).min()?;
-                    let ends = runs.values().map(|run| run.end);
+                    let ends = incarnations.values().map(|incarnation| incarnation.end);
                     let earlier = ends.filter(|end| {
                         end.store == self.end.store
                             && end.last.number < first.after()
@@ -120,11 +128,11 @@ impl Run<'_> {
                 }
             };
         // Data that is older than that record was set back. Taken as its successor, it would hide the moments in between.
-        let is_set_back = runs
-            .get(&guess.run)?
+        let is_rolled_back = incarnations
+            .get(&guess.incarnation)?
             .last_write_until(guess.number)
             .is_some_and(|time| object.lowest().stamp < time);
-        (!is_set_back).then_some(guess)
+        (!is_rolled_back).then_some(guess)
     }
 
     /// The time of the last write in the objects that end up to this record.
@@ -139,94 +147,106 @@ impl Run<'_> {
 
 impl<'a> History<'a> {
     fn ending_with(
-        last: &Run<'a>,
-        runs: &BTreeMap<u64, Run<'a>>,
+        last: &Incarnation<'a>,
+        incarnations: &BTreeMap<u64, Incarnation<'a>>,
         parents: &BTreeMap<u64, RecordId>,
     ) -> Self {
         let ancestors = std::iter::successors(Some(last.end.last), |id| {
-            parents.get(&id.run).copied().filter(|parent| parent.number < id.number)
+            parents.get(&id.incarnation).copied().filter(|parent| parent.number < id.number)
         });
         let taken = last.objects.iter().filter_map(|object| object.taken());
         let mut history = Self {
             end: last.end,
             written: last.objects.iter().map(|object| object.written).max().unwrap_or_default(),
             time: taken.fold(last.end.position.stamp, Timestamp::max),
-            stretches: Vec::new(),
-            limits: ancestors.map(|id| (id.run, id.number)).collect(),
+            ranges: Vec::new(),
+            limits: ancestors.map(|id| (id.incarnation, id.number)).collect(),
         };
-        let of_runs = history
+        let candidates = history
             .limits
             .keys()
-            .filter_map(|run| runs.get(run))
-            .flat_map(|run| run.objects.iter().copied());
+            .filter_map(|incarnation| incarnations.get(incarnation))
+            .flat_map(|incarnation| incarnation.objects.iter().copied());
         let mut objects: Vec<_> =
-            of_runs.filter(|object| history.last_of(object).number >= object.first()).collect();
+            candidates.filter(|object| history.last_of(object).number >= object.first()).collect();
         objects.sort_by_key(|object| (object.after(), object.last.number, object.taken()));
-        history.stretches = history.stretches_of(objects.into_iter());
+        history.ranges = history.build_ranges(objects.into_iter());
         history
     }
 
     /// The same with some of its objects alone.
-    pub(crate) fn retaining(&self, keeps: impl Fn(&Object) -> bool) -> Self {
+    pub(crate) fn retaining(&self, predicate: impl Fn(&ArchiveObject) -> bool) -> Self {
         Self {
-            stretches: self.stretches_of(self.objects().filter(|object| keeps(object))),
+            ranges: self.build_ranges(self.objects().filter(|object| predicate(object))),
             limits: self.limits.clone(),
             ..*self
         }
     }
 
-    fn stretches_of(&self, in_order: impl Iterator<Item = &'a Object>) -> Vec<Stretch<'a>> {
-        let mut stretches: Vec<Stretch<'a>> = Vec::new();
+    fn build_ranges(
+        &self,
+        in_order: impl Iterator<Item = &'a ArchiveObject>,
+    ) -> Vec<ContiguousRange<'a>> {
+        let mut ranges: Vec<ContiguousRange<'a>> = Vec::new();
         for object in in_order {
             let last = self.last_of(object).number;
-            match stretches.last_mut() {
-                Some(stretch) if object.after() <= stretch.last => {
-                    stretch.last = stretch.last.max(last);
-                    stretch.objects.push(object);
+            match ranges.last_mut() {
+                Some(range) if object.after() <= range.last => {
+                    range.last = range.last.max(last);
+                    range.objects.push(object);
                 }
-                _ => stretches.push(Stretch { after: object.after(), last, objects: vec![object] }),
+                _ => ranges.push(ContiguousRange {
+                    after: object.after(),
+                    last,
+                    objects: vec![object],
+                }),
             }
         }
-        stretches
+        ranges
     }
 
     pub(crate) const fn id(&self) -> HistoryId {
-        HistoryId(self.end.last.run)
+        HistoryId(self.end.last.incarnation)
     }
 
     pub(crate) fn contains(&self, record: RecordId) -> bool {
-        self.limits.get(&record.run).is_some_and(|limit| record.number <= *limit)
+        self.limits.get(&record.incarnation).is_some_and(|limit| record.number <= *limit)
     }
 
     /// Whether both have a run in common, other than the empty beginning of every store.
     pub(crate) fn is_related_to(&self, other: &Self) -> bool {
-        self.limits.iter().any(|(run, limit)| *limit > 0 && other.limits.contains_key(run))
+        self.limits
+            .iter()
+            .any(|(incarnation, limit)| *limit > 0 && other.limits.contains_key(incarnation))
     }
 
     /// The last record that it has of an object: a branch may begin within one.
-    pub(crate) fn last_of(&self, object: &Object) -> RecordId {
-        let limit = self.limits.get(&object.last.run).copied().unwrap_or_default();
+    pub(crate) fn last_of(&self, object: &ArchiveObject) -> RecordId {
+        let limit = self.limits.get(&object.last.incarnation).copied().unwrap_or_default();
         RecordId { number: object.last.number.min(limit), ..object.last }
     }
 
-    pub(crate) fn objects(&self) -> impl DoubleEndedIterator<Item = &'a Object> {
-        self.stretches.iter().flat_map(|stretch| stretch.objects.iter().copied())
+    pub(crate) fn objects(&self) -> impl DoubleEndedIterator<Item = &'a ArchiveObject> {
+        self.ranges.iter().flat_map(|range| range.objects.iter().copied())
     }
 
     /// Oldest first.
-    pub(crate) fn snapshots(&self) -> impl DoubleEndedIterator<Item = &'a Object> {
+    pub(crate) fn snapshots(&self) -> impl DoubleEndedIterator<Item = &'a ArchiveObject> {
         self.objects().filter(|object| object.is_snapshot())
     }
 
     /// The stretch with this record.
-    pub(crate) fn stretch_of(&self, record: u64) -> Option<&Stretch<'a>> {
-        self.stretches.iter().find(|stretch| (stretch.after..=stretch.last).contains(&record))
+    pub(crate) fn range_of(&self, record: u64) -> Option<&ContiguousRange<'a>> {
+        self.ranges.iter().find(|range| (range.after..=range.last).contains(&record))
     }
 
     /// The snapshots from which the log leads to a record, oldest first.
-    pub(crate) fn bases_of(&self, record: u64) -> impl DoubleEndedIterator<Item = &'a Object> {
+    pub(crate) fn bases_of(
+        &self,
+        record: u64,
+    ) -> impl DoubleEndedIterator<Item = &'a ArchiveObject> {
         let objects =
-            self.stretch_of(record).into_iter().flat_map(|stretch| stretch.objects.iter().copied());
+            self.range_of(record).into_iter().flat_map(|range| range.objects.iter().copied());
         objects.filter(move |object| object.is_snapshot() && object.last.number <= record)
     }
 
@@ -234,12 +254,12 @@ impl<'a> History<'a> {
     pub(crate) fn holes(&self) -> Vec<(RangeInclusive<u64>, bool)> {
         let oldest = self.snapshots().next().map_or(u64::MAX, |oldest| oldest.last.number);
         let pairs = self
-            .stretches
+            .ranges
             .iter()
-            .zip(self.stretches.iter().skip(1))
+            .zip(self.ranges.iter().skip(1))
             .filter(|(earlier, _)| earlier.last >= oldest);
-        let marks = |object: &Object, after: u64, last: u64| matches!(object.kind, Kind::Gap { before } if before.number <= after && last <= object.last.number);
-        let is_marked = |after, last| self.objects().any(|object| marks(object, after, last));
+        let covers = |object: &ArchiveObject, after: u64, last: u64| matches!(object.kind, ObjectKind::Gap { before } if before.number <= after && last <= object.last.number);
+        let is_marked = |after, last| self.objects().any(|object| covers(object, after, last));
         pairs
             .map(|(earlier, later)| {
                 (earlier.last + 1..=later.after, is_marked(earlier.last, later.after))
@@ -256,36 +276,36 @@ impl<'a> History<'a> {
     }
 
     /// When the first object was written that the other history does not have, by the clock of the storage.
-    pub(crate) fn parted_from(&self, other: &Self) -> Timestamp {
+    pub(crate) fn diverged_at(&self, other: &Self) -> Timestamp {
         let own = self.objects().filter(|object| !other.contains(self.last_of(object)));
         own.map(|object| object.written).min().unwrap_or(self.written)
     }
 
     /// Whether both were written side by side, and neither has been quiet for a day since.
-    pub(crate) fn is_beside(&self, other: &Self) -> bool {
+    pub(crate) fn is_concurrent_with(&self, other: &Self) -> bool {
         let (earlier, later) =
             if self.written <= other.written { (self, other) } else { (other, self) };
-        earlier.written > later.parted_from(earlier) && earlier.written > minus(later.written, DAY)
+        earlier.written > later.diverged_at(earlier) && earlier.written > minus(later.written, DAY)
     }
 
     /// Whether it is in doubt that this history has replaced one that was written before it.
-    pub(crate) fn is_rival_of(&self, older: &Self) -> bool {
+    pub(crate) fn conflicts_with(&self, older: &Self) -> bool {
         // A copy of an archive has new dates in any order, so the store's own times have to agree with them.
-        self.is_beside(older) || older.time > self.time || self.has_come_back_after(older)
+        self.is_concurrent_with(older) || older.time > self.time || self.resumed_after(older)
     }
 
     /// Whether the other is a store that was restored from this one and served in its place, as when a lost machine boots again.
-    fn has_come_back_after(&self, other: &Self) -> bool {
+    fn resumed_after(&self, other: &Self) -> bool {
         let is_restored = other.end.store != self.end.store
             && other.objects().any(|object| object.store == self.end.store);
-        let (began, ended) = (other.parted_from(self), other.written);
+        let (started, ended) = (other.diverged_at(self), other.written);
         is_restored
-            && !self.objects().any(|object| began < object.written && object.written < ended)
+            && !self.objects().any(|object| started < object.written && object.written < ended)
     }
 }
 
-pub(crate) fn minus(time: Timestamp, span: Duration) -> Timestamp {
+pub(crate) fn minus(time: Timestamp, duration: Duration) -> Timestamp {
     Timestamp::from_micros(
-        time.as_micros().saturating_sub(i64::try_from(span.as_micros()).unwrap_or(i64::MAX)),
+        time.as_micros().saturating_sub(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)),
     )
 }

@@ -24,7 +24,7 @@ pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
 /// Plans of a restore that are made after objects turned out to be missing or damaged.
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
 /// More revisions than the writes of one sync take.
-pub(crate) const REVISIONS_OF_A_SYNC_MAX: i128 = 1_000_000;
+pub(crate) const REVISIONS_PER_SYNC_MAX: i128 = 1_000_000;
 /// A snapshot is due once the log after the previous snapshot is this many times as large as that snapshot.
 pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 4;
 /// Less log than this replays quickly enough that it never triggers a snapshot.

@@ -14,7 +14,7 @@ use kvstore_types::{
 
 use crate::{
     error::ArchiveError,
-    object::{Kind, Object},
+    object::{ArchiveObject, ObjectKind},
     seal::{seal, unseal},
 };
 
@@ -29,34 +29,40 @@ pub(crate) fn encode(
     store: &Arc<str>,
     (before, mut position): (RecordId, Position),
     records: Vec<LogRecord>,
-) -> Result<Option<(Object, Vec<u8>)>, ArchiveError> {
-    let mut plain = Vec::with_capacity(
-        records.iter().map(|record| FRAMING_BYTES + record.heads.len() + record.values.len()).sum(),
+) -> Result<Option<(ArchiveObject, Vec<u8>)>, ArchiveError> {
+    let mut uncompressed = Vec::with_capacity(
+        records
+            .iter()
+            .map(|record| FRAMING_BYTES + record.headers.len() + record.values.len())
+            .sum(),
     );
     let (mut last, mut lowest) = (before, None);
     for record in records {
         (last, position) = (record.id, record.position.unwrap_or(position));
         let lowest: &mut Position = lowest.get_or_insert(position);
         lowest.stamp = lowest.stamp.min(position.stamp);
-        plain.put_varint(position.revision.0);
-        plain.put_time(position.stamp);
-        plain.put_bytes(&record.heads);
-        plain.put_bytes(&record.values);
+        uncompressed.put_varint(position.revision.0);
+        uncompressed.put_time(position.stamp);
+        uncompressed.put_bytes(&record.headers);
+        uncompressed.put_bytes(&record.values);
     }
     let Some(lowest) = lowest else { return Ok(None) };
-    let mut contents = vec![0; FRAMING_BYTES + zstd_safe::compress_bound(plain.len())];
+    let mut contents = vec![0; FRAMING_BYTES + zstd_safe::compress_bound(uncompressed.len())];
     let (format, frame) = contents.split_at_mut(FORMAT.len());
     format.copy_from_slice(FORMAT);
-    let length = zstd_safe::compress(frame, &plain, LEVEL)
+    let length = zstd_safe::compress(frame, &uncompressed, LEVEL)
         .map_err(|code| ArchiveError::local(zstd_safe::get_error_name(code)))?;
     contents.truncate(FORMAT.len() + length);
-    let object = Object::new(store, Kind::Log { before, lowest }, last, position);
+    let object = ArchiveObject::new(store, ObjectKind::Log { before, lowest }, last, position);
     let sealed = seal(&object, contents);
     Ok(Some((object, sealed)))
 }
 
 /// All records of an object, each with its position.
-pub(crate) fn decode(object: &Object, sealed: &[u8]) -> Result<Vec<LogRecord>, ArchiveError> {
+pub(crate) fn decode(
+    object: &ArchiveObject,
+    sealed: &[u8],
+) -> Result<Vec<LogRecord>, ArchiveError> {
     let frame = unseal(object, sealed)?
         .strip_prefix(FORMAT)
         .ok_or_else(|| ArchiveError::Newer(object.to_string()))?;
@@ -64,24 +70,31 @@ pub(crate) fn decode(object: &Object, sealed: &[u8]) -> Result<Vec<LogRecord>, A
         .ok()
         .flatten()
         .and_then(|length| usize::try_from(length).ok());
-    let mut plain = Vec::new();
-    if length.is_none_or(|length| plain.try_reserve_exact(length).is_err()) {
-        return Err(ArchiveError::damaged(object, &"its length can't be"));
+    let mut uncompressed = Vec::new();
+    if length.is_none_or(|length| uncompressed.try_reserve_exact(length).is_err()) {
+        return Err(ArchiveError::corrupt(object, &"its length can't be"));
     }
-    zstd_safe::decompress(&mut plain, frame)
-        .map_err(|code| ArchiveError::damaged(object, &zstd_safe::get_error_name(code)))?;
-    records(object, &plain.into()).map_err(|error| ArchiveError::damaged(object, &error))
+    zstd_safe::decompress(&mut uncompressed, frame)
+        .map_err(|code| ArchiveError::corrupt(object, &zstd_safe::get_error_name(code)))?;
+    records(object, &uncompressed.into()).map_err(|error| ArchiveError::corrupt(object, &error))
 }
 
-fn records(object: &Object, plain: &Bytes) -> Result<Vec<LogRecord>, DecodeError> {
-    let mut rest = &plain[..];
+fn records(object: &ArchiveObject, uncompressed: &Bytes) -> Result<Vec<LogRecord>, DecodeError> {
+    let mut rest = &uncompressed[..];
     let mut records = Vec::new();
     for number in object.first()..=object.last.number {
         let position =
             Some(Position { revision: Revision(rest.take_varint()?), stamp: rest.take_time()? });
-        let (heads, values) =
-            (plain.slice_ref(rest.take_bytes()?), plain.slice_ref(rest.take_bytes()?));
-        records.push(LogRecord { id: RecordId { number, ..object.last }, position, heads, values });
+        let (heads, values) = (
+            uncompressed.slice_ref(rest.take_bytes()?),
+            uncompressed.slice_ref(rest.take_bytes()?),
+        );
+        records.push(LogRecord {
+            id: RecordId { number, ..object.last },
+            position,
+            headers: heads,
+            values,
+        });
     }
     if rest.is_empty() { Ok(records) } else { Err(DecodeError::TrailingBytes) }
 }
@@ -93,15 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_back_and_each_flipped_byte_or_other_name_is_found() {
+    fn records_round_trip_and_corruption_or_renaming_is_detected() {
         let at = |revision, micros| Position {
             revision: Revision(revision),
             stamp: Timestamp::from_micros(micros),
         };
         let record = |number, position, heads: &'static [u8]| LogRecord {
-            id: RecordId { number, run: 9 },
+            id: RecordId { number, incarnation: 9 },
             position,
-            heads: heads.into(),
+            headers: heads.into(),
             values: heads.repeat(3).into(),
         };
         let records = vec![
@@ -109,28 +122,31 @@ mod tests {
             record(6, Some(at(8, 20)), b"clock set back"),
             record(7, Some(at(9, 25)), b"h"),
         ];
-        let before = RecordId { number: 4, run: 3 };
+        let before = RecordId { number: 4, incarnation: 3 };
         let (object, sealed) =
             encode(&"s".into(), (before, at(7, 30)), records.clone()).unwrap().unwrap();
         assert_eq!(
             (object.kind, object.position),
-            (Kind::Log { before, lowest: at(7, 20) }, at(9, 25))
+            (ObjectKind::Log { before, lowest: at(7, 20) }, at(9, 25))
         );
         assert_eq!(
             decode(&object, &sealed).unwrap(),
             [&[record(5, Some(at(7, 30)), b"")], &records[1..]].concat()
         );
-        for place in 0..sealed.len() {
+        for offset in 0..sealed.len() {
             let mut flipped = sealed.clone();
-            flipped[place] ^= 1;
+            flipped[offset] ^= 1;
             assert!(
-                matches!(decode(&object, &flipped), Err(ArchiveError::Damaged { .. })),
-                "byte {place}"
+                matches!(decode(&object, &flipped), Err(ArchiveError::Corrupt { .. })),
+                "byte {offset}"
             );
         }
         assert!(
-            decode(&Object { last: RecordId { number: 7, run: 8 }, ..object.clone() }, &sealed)
-                .is_err()
+            decode(
+                &ArchiveObject { last: RecordId { number: 7, incarnation: 8 }, ..object.clone() },
+                &sealed
+            )
+            .is_err()
         );
         assert!(matches!(
             decode(&object, &seal(&object, b"kvsarc 2".into())),

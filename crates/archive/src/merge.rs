@@ -5,18 +5,18 @@
 
 use crate::{
     limits::{OBJECTS_PER_MERGE_MAX, UNMERGED_OBJECTS_MAX},
-    object::{Kind, Object},
+    object::{ArchiveObject, ObjectKind},
 };
 
 /// Appends the next object of a listing. The last object of a run is never merged, so its path remains valid.
-pub(crate) fn push_merging(objects: &mut Vec<Object>, next: Object) {
+pub(crate) fn push_merging(objects: &mut Vec<ArchiveObject>, next: ArchiveObject) {
     if objects.len() > UNMERGED_OBJECTS_MAX
         && let [.., merged, last] = objects.as_mut_slice()
         && merged.count < OBJECTS_PER_MERGE_MAX
         && follows(last, merged)
         && follows(&next, last)
     {
-        if let Kind::Log { lowest, .. } = &mut merged.kind {
+        if let ObjectKind::Log { lowest, .. } = &mut merged.kind {
             lowest.stamp = lowest.stamp.min(last.lowest().stamp);
         }
         (merged.last, merged.position, merged.written) =
@@ -28,9 +28,9 @@ pub(crate) fn push_merging(objects: &mut Vec<Object>, next: Object) {
     }
 }
 
-fn follows(later: &Object, earlier: &Object) -> bool {
+fn follows(later: &ArchiveObject, earlier: &ArchiveObject) -> bool {
     later.is_log()
         && earlier.is_log()
         && later.before() == Some(earlier.last)
-        && later.last.run == earlier.last.run
+        && later.last.incarnation == earlier.last.incarnation
 }

@@ -14,16 +14,16 @@ use std::{fmt, sync::Arc};
 use kvstore_storage::{Position, RecordId};
 use kvstore_types::{Revision, Timestamp};
 
-pub(crate) const FOLDERS: [&str; 3] = [GAPS, LOG, SNAPSHOTS];
+pub(crate) const STORE_SUBDIRS: [&str; 3] = [GAPS, LOG, SNAPSHOTS];
 const GAPS: &str = "gaps";
 pub(crate) const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 const FIRST_DIGITS: usize = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Object {
+pub(crate) struct ArchiveObject {
     pub(crate) store: Arc<str>,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ObjectKind,
     /// Its last record, and the position after that.
     pub(crate) last: RecordId,
     pub(crate) position: Position,
@@ -36,7 +36,7 @@ pub(crate) struct Object {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ObjectKind {
     /// The records after `before`. `lowest` has their first revision and their earliest time: store time can go back.
     Log {
         before: RecordId,
@@ -52,15 +52,20 @@ pub(crate) enum Kind {
 }
 
 /// What a path in a store's folder is.
-pub(crate) enum Parsed {
-    Object(Object),
+pub(crate) enum ParsedPath {
+    Object(ArchiveObject),
     /// It begins like an object's name. To pass over it could hide the newest writes.
     Unknown,
     Foreign,
 }
 
-impl Object {
-    pub(crate) fn new(store: &Arc<str>, kind: Kind, last: RecordId, position: Position) -> Self {
+impl ArchiveObject {
+    pub(crate) fn new(
+        store: &Arc<str>,
+        kind: ObjectKind,
+        last: RecordId,
+        position: Position,
+    ) -> Self {
         Self {
             store: Arc::clone(store),
             kind,
@@ -73,22 +78,22 @@ impl Object {
     }
 
     /// Reads a path below the folder of a store.
-    pub(crate) fn parse(store: &Arc<str>, path: &str) -> Parsed {
-        let Some((folder, name)) = path.split_once('/') else { return Parsed::Foreign };
-        match fields(store, folder, name) {
+    pub(crate) fn parse(store: &Arc<str>, path: &str) -> ParsedPath {
+        let Some((subdir, name)) = path.split_once('/') else { return ParsedPath::Foreign };
+        match parse_fields(store, subdir, name) {
             Some(object)
-                if object.to_string() == format!("{store}/{path}") && object.is_sound() =>
+                if object.to_string() == format!("{store}/{path}") && object.is_valid() =>
             {
-                Parsed::Object(object)
+                ParsedPath::Object(object)
             }
             _ if name.bytes().take_while(u8::is_ascii_digit).count() == FIRST_DIGITS => {
-                Parsed::Unknown
+                ParsedPath::Unknown
             }
-            _ => Parsed::Foreign,
+            _ => ParsedPath::Foreign,
         }
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.last.number < u64::MAX
             && self.before().is_none_or(|before| before.number < self.last.number)
     }
@@ -96,16 +101,16 @@ impl Object {
     /// The record that it goes on from.
     pub(crate) const fn before(&self) -> Option<RecordId> {
         match self.kind {
-            Kind::Log { before, .. } | Kind::Gap { before } => Some(before),
-            Kind::Snapshot { .. } => None,
+            ObjectKind::Log { before, .. } | ObjectKind::Gap { before } => Some(before),
+            ObjectKind::Snapshot { .. } => None,
         }
     }
 
     /// The number of the record after which it has all up to its last one. That is its last one, unless it is log.
     pub(crate) const fn after(&self) -> u64 {
         match self.kind {
-            Kind::Log { before, .. } => before.number,
-            Kind::Gap { .. } | Kind::Snapshot { .. } => self.last.number,
+            ObjectKind::Log { before, .. } => before.number,
+            ObjectKind::Gap { .. } | ObjectKind::Snapshot { .. } => self.last.number,
         }
     }
 
@@ -116,34 +121,34 @@ impl Object {
 
     /// Its first revision, and its earliest time.
     pub(crate) const fn lowest(&self) -> Position {
-        if let Kind::Log { lowest, .. } = self.kind { lowest } else { self.position }
+        if let ObjectKind::Log { lowest, .. } = self.kind { lowest } else { self.position }
     }
 
     /// Whether it shows that the archive has come up to this record.
-    pub(crate) const fn has(&self, record: RecordId) -> bool {
-        self.last.run == record.run
+    pub(crate) const fn covers(&self, record: RecordId) -> bool {
+        self.last.incarnation == record.incarnation
             && self.first() <= record.number
             && record.number <= self.last.number
     }
 
     pub(crate) const fn is_log(&self) -> bool {
-        matches!(self.kind, Kind::Log { .. })
+        matches!(self.kind, ObjectKind::Log { .. })
     }
 
     pub(crate) const fn is_snapshot(&self) -> bool {
-        matches!(self.kind, Kind::Snapshot { .. })
+        matches!(self.kind, ObjectKind::Snapshot { .. })
     }
 
     /// When it was taken, if it is a snapshot.
     pub(crate) const fn taken(&self) -> Option<Timestamp> {
-        if let Kind::Snapshot { taken } = self.kind { Some(taken) } else { None }
+        if let ObjectKind::Snapshot { taken } = self.kind { Some(taken) } else { None }
     }
 }
 
 /// Its path in the place.
-impl fmt::Display for Object {
+impl fmt::Display for ArchiveObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (store, RecordId { number, run }) = (&self.store, self.last);
+        let (store, RecordId { number, incarnation: run }) = (&self.store, self.last);
         let micros = |time: Timestamp| time.as_micros().cast_unsigned();
         let text =
             |position: Position| format!("{}-{}", position.revision.0, micros(position.stamp));
@@ -151,16 +156,16 @@ impl fmt::Display for Object {
             format!(
                 "{:020}-{number}-{run:016x}-{:016x}-{}",
                 before.number + 1,
-                before.run,
+                before.incarnation,
                 text(self.position)
             )
         };
         match self.kind {
-            Kind::Log { before, lowest } => {
+            ObjectKind::Log { before, lowest } => {
                 write!(f, "{store}/{LOG}/{}-{}", range(before), text(lowest))
             }
-            Kind::Gap { before } => write!(f, "{store}/{GAPS}/{}", range(before)),
-            Kind::Snapshot { taken } => write!(
+            ObjectKind::Gap { before } => write!(f, "{store}/{GAPS}/{}", range(before)),
+            ObjectKind::Snapshot { taken } => write!(
                 f,
                 "{store}/{SNAPSHOTS}/{number:020}-{run:016x}-{}-{}",
                 text(self.position),
@@ -170,9 +175,12 @@ impl fmt::Display for Object {
     }
 }
 
-fn fields(store: &Arc<str>, folder: &str, name: &str) -> Option<Object> {
+fn parse_fields(store: &Arc<str>, subdir: &str, name: &str) -> Option<ArchiveObject> {
     let id = |number: &str, run: &str| {
-        Some(RecordId { number: number.parse().ok()?, run: u64::from_str_radix(run, 16).ok()? })
+        Some(RecordId {
+            number: number.parse().ok()?,
+            incarnation: u64::from_str_radix(run, 16).ok()?,
+        })
     };
     let before = |first: &str, run: &str| {
         id(first, run).and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }))
@@ -182,23 +190,28 @@ fn fields(store: &Arc<str>, folder: &str, name: &str) -> Option<Object> {
     let position = |revision: &str, stamp: &str| {
         Some(Position { revision: Revision(revision.parse().ok()?), stamp: time(stamp)? })
     };
-    let (kind, last, position) = match (folder, &name.split('-').collect::<Vec<_>>()[..]) {
+    let (kind, last, position) = match (subdir, &name.split('-').collect::<Vec<_>>()[..]) {
         (LOG, [first, last, run, run_before, revision, stamp, lowest, earliest]) => (
-            Kind::Log { before: before(first, run_before)?, lowest: position(lowest, earliest)? },
+            ObjectKind::Log {
+                before: before(first, run_before)?,
+                lowest: position(lowest, earliest)?,
+            },
             id(last, run)?,
             position(revision, stamp)?,
         ),
         (GAPS, [first, last, run, run_before, revision, stamp]) => (
-            Kind::Gap { before: before(first, run_before)? },
+            ObjectKind::Gap { before: before(first, run_before)? },
             id(last, run)?,
             position(revision, stamp)?,
         ),
-        (SNAPSHOTS, [last, run, revision, stamp, taken]) => {
-            (Kind::Snapshot { taken: time(taken)? }, id(last, run)?, position(revision, stamp)?)
-        }
+        (SNAPSHOTS, [last, run, revision, stamp, taken]) => (
+            ObjectKind::Snapshot { taken: time(taken)? },
+            id(last, run)?,
+            position(revision, stamp)?,
+        ),
         _ => return None,
     };
-    Some(Object::new(store, kind, last, position))
+    Some(ArchiveObject::new(store, kind, last, position))
 }
 
 /// A path that sorts directly before all log objects of a store that begin at this record or later.
@@ -217,20 +230,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_it_was_written_and_nothing_like_it_is_passed_over() {
+    fn names_round_trip_and_near_matches_are_not_ignored() {
         let store: Arc<str> = "cluster-0000001f".into();
         let position = Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(-1) };
         let (before, last) =
-            (RecordId { number: 0, run: 0 }, RecordId { number: 7, run: u64::MAX });
+            (RecordId { number: 0, incarnation: 0 }, RecordId { number: 7, incarnation: u64::MAX });
         for kind in [
-            Kind::Log { before, lowest: position },
-            Kind::Gap { before },
-            Kind::Snapshot { taken: Timestamp::from_micros(5) },
+            ObjectKind::Log { before, lowest: position },
+            ObjectKind::Gap { before },
+            ObjectKind::Snapshot { taken: Timestamp::from_micros(5) },
         ] {
-            let object = Object::new(&store, kind, last, position);
+            let object = ArchiveObject::new(&store, kind, last, position);
             let path = object.to_string().split_off(store.len() + 1);
             assert!(
-                matches!(Object::parse(&store, &path), Parsed::Object(read) if read == object),
+                matches!(ArchiveObject::parse(&store, &path), ParsedPath::Object(read) if read == object),
                 "{path}"
             );
             for other in [
@@ -239,11 +252,14 @@ mod tests {
                 path.replace("-ffff", "-FFFF"),
                 format!("new{path}"),
             ] {
-                assert!(matches!(Object::parse(&store, &other), Parsed::Unknown), "{other}");
+                assert!(
+                    matches!(ArchiveObject::parse(&store, &other), ParsedPath::Unknown),
+                    "{other}"
+                );
             }
         }
         for path in ["README", "log/Thumbs.db", "log/123"] {
-            assert!(matches!(Object::parse(&store, path), Parsed::Foreign), "{path}");
+            assert!(matches!(ArchiveObject::parse(&store, path), ParsedPath::Foreign), "{path}");
         }
     }
 }

@@ -7,8 +7,8 @@ use crate::{
     archive::Archive,
     error::ArchiveError,
     history::{HistoryId, histories},
-    scan::Scan,
-    span::Span,
+    restorable_range::RestorableRange,
+    scan::ArchiveScan,
 };
 
 /// The state of one history.
@@ -24,7 +24,7 @@ pub struct HistoryOverview {
     pub last_upload: Timestamp,
     pub snapshots: usize,
     /// The ranges that can be restored, oldest first.
-    pub restorable: Vec<Span>,
+    pub restorable: Vec<RestorableRange>,
     /// Whether its last record can be restored.
     pub is_end_restorable: bool,
     /// Describes an object that is missing from it.
@@ -36,11 +36,12 @@ pub struct HistoryOverview {
 /// # Errors
 /// The object store fails, or the location contains no archive that this version can read.
 pub async fn overview(archive: &Archive) -> Result<Vec<HistoryOverview>, ArchiveError> {
-    let scan = Scan::read(archive, archive.list().await?).await?;
+    let scan = ArchiveScan::read(archive, archive.list().await?).await?;
     let histories = histories(&scan.objects);
-    let (newest, others) =
-        histories.split_first().ok_or_else(|| ArchiveError::Empty(archive.place().to_owned()))?;
-    let has_default = !others.iter().any(|other| newest.is_rival_of(other));
+    let (newest, others) = histories
+        .split_first()
+        .ok_or_else(|| ArchiveError::Empty(archive.location().to_owned()))?;
+    let has_default = !others.iter().any(|other| newest.conflicts_with(other));
     let overviews = histories.iter().map(|history| {
         let restorable = scan.restorable(history);
         HistoryOverview {

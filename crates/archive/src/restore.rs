@@ -20,16 +20,19 @@ use crate::{
     error::ArchiveError,
     history::{History, HistoryId, histories, minus},
     limits::{DAY, RESTORE_ATTEMPTS_MAX},
-    object::{Kind, Object},
-    scan::Scan,
-    selection::{Moment, Obstacle, Positions, Route, Target, Wanted, route, select},
-    snapshot_list::ListedFile,
-    span::{spans, time_text},
+    manifest::ManifestFile,
+    object::{ArchiveObject, ObjectKind},
+    restorable_range::{format_time, restorable_ranges},
+    scan::ArchiveScan,
+    selection::{
+        PointInTime, Positions, RestorePlan, RestoreRequest, RestoreTarget, SelectionError,
+        plan_restore, select,
+    },
 };
 
 /// What a sink was given.
 #[derive(Debug)]
-pub struct Restored<S> {
+pub struct RestoreOutcome<S> {
     pub sink: S,
     pub history: HistoryId,
     pub point: RestorePoint,
@@ -41,7 +44,7 @@ pub struct Restored<S> {
     /// Bytes that were downloaded for it.
     pub bytes: u64,
     /// What was missing or damaged, and could be done without.
-    pub faults: Vec<String>,
+    pub avoided_errors: Vec<String>,
 }
 
 /// Bytes of a restore. A new plan begins at 0.
@@ -52,7 +55,7 @@ pub struct RestoreProgress {
 }
 
 /// An error, and the object that a new plan has to do without.
-type Failure = (ArchiveError, Object);
+type DownloadFailure = (ArchiveError, ArchiveObject);
 
 /// Restores what is wanted into a sink, which is opened once there is a plan. `now` is the time of this machine. It blocks while it writes.
 ///
@@ -60,37 +63,40 @@ type Failure = (ArchiveError, Object);
 /// See [`ArchiveError`]. An error of `open` is passed on.
 pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
     archive: &Archive,
-    (wanted, now): (Wanted, Timestamp),
+    (request, now): (RestoreRequest, Timestamp),
     mut open: impl FnMut() -> Result<S, E>,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<Restored<S>, E> {
-    let (mut avoided, mut faults, mut sink) = (HashSet::new(), Vec::new(), None);
-    let (mut is_confirmed, mut first_target) = (false, None);
+) -> Result<RestoreOutcome<S>, E> {
+    let (mut avoided, mut errors, mut sink) = (HashSet::new(), Vec::new(), None);
+    let (mut has_relisted, mut first_target) = (false, None);
     let mut advice = String::new();
     for _ in 0..RESTORE_ATTEMPTS_MAX {
         let objects = archive.list().await?;
         let histories = histories(&objects);
-        let target = match find(archive, &histories, wanted, now).await {
+        let target = match find_target(archive, &histories, request, now).await {
             // A listing is not of one moment: a server may have added or deleted objects meanwhile.
             Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_))
-                if !std::mem::replace(&mut is_confirmed, true) =>
+                if !std::mem::replace(&mut has_relisted, true) =>
             {
                 continue;
             }
             found => found?,
         };
-        let is_as_far = target.history.contains(*first_target.get_or_insert(target.record));
-        let Some(route) = route(&target, &avoided).filter(|_| is_as_far) else { break };
+        let reaches_first_target =
+            target.history.contains(*first_target.get_or_insert(target.record));
+        let Some(plan) = plan_restore(&target, &avoided).filter(|_| reaches_first_target) else {
+            break;
+        };
         let missing = missing_writes(archive, &objects, &histories, target.history).await?;
         let mut opened = sink.take().map_or_else(&mut open, Ok)?;
-        match download(archive, &route, &faults, &mut opened, progress)
+        match download(archive, &plan, &errors, &mut opened, progress)
             .await
             .map_err(|failure| *failure)
         {
             Ok((files, bytes)) => {
                 let (history, point) = (target.history.id(), restore_point(&target, &objects));
-                let records = target.record.number - route.snapshot.last.number;
-                return Ok(Restored {
+                let records = target.record.number - plan.snapshot.last.number;
+                return Ok(RestoreOutcome {
                     sink: opened,
                     history,
                     point,
@@ -98,39 +104,36 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
                     files,
                     records,
                     bytes,
-                    faults: texts(&faults),
+                    avoided_errors: messages(&errors),
                 });
             }
-            Err((error, object)) if error.is_of_one_object() => {
-                if let Kind::Log { lowest, .. } = object.kind {
+            Err((error, object)) if error.affects_one_object() => {
+                if let ObjectKind::Log { lowest, .. } = object.kind {
                     advice = format!(
                         " `--at {}` restores what came before.",
                         lowest.revision.0.saturating_sub(1)
                     );
                 }
                 avoided.insert(object.to_string());
-                faults.push(error);
+                errors.push(error);
                 sink = Some(opened);
             }
             Err((error, _)) => return Err(error.into()),
         }
     }
-    let faults = texts(&faults);
-    let (place, faults) = (
-        archive.place(),
-        if faults.is_empty() {
+    let errors = messages(&errors);
+    let (location, errors) = (
+        archive.location(),
+        if errors.is_empty() {
             "its objects do not fit together".into()
         } else {
-            faults.join("; ")
+            errors.join("; ")
         },
     );
-    Err(ArchiveError::Incomplete(format!(
-        "{place} can't be restored: {faults}.{advice} `kvstore check {place}` finds all damage"
-    ))
-    .into())
+    Err(ArchiveError::Incomplete(format!("{location} can't be restored: {errors}.{advice} `kvstore check {location}` finds all damage")).into())
 }
 
-fn restore_point(target: &Target<'_>, objects: &[Object]) -> RestorePoint {
+fn restore_point(target: &RestoreTarget<'_>, objects: &[ArchiveObject]) -> RestorePoint {
     let mut point = RestorePoint::default();
     (point.store, point.record, point.position) =
         (target.object.store.to_string(), target.record, target.position);
@@ -142,157 +145,163 @@ fn restore_point(target: &Target<'_>, objects: &[Object]) -> RestorePoint {
 
 async fn missing_writes(
     archive: &Archive,
-    objects: &[Object],
+    objects: &[ArchiveObject],
     histories: &[History<'_>],
     restored: &History<'_>,
 ) -> Result<Vec<MissingWrites>, ArchiveError> {
     let mut missing = Vec::new();
     if histories.len() > 1 {
         let snapshots = objects.iter().filter(|object| object.is_snapshot()).cloned().collect();
-        let abandoned: Vec<_> = Scan::read(archive, snapshots).await?.abandoned().collect();
+        let abandoned: Vec<_> = ArchiveScan::read(archive, snapshots).await?.abandoned().collect();
         let ancestry =
             Ancestry { history: Some(restored), record: u64::MAX, abandoned: &abandoned };
         for other in histories.iter().filter(|other| other.id() != restored.id()) {
-            missing.extend(ancestry.lacks(archive, other).await?);
+            missing.extend(ancestry.missing_writes(archive, other).await?);
         }
     }
     Ok(missing)
 }
 
-fn texts(faults: &[ArchiveError]) -> Vec<String> {
-    let mut texts: Vec<_> = faults.iter().map(ToString::to_string).collect();
-    texts.dedup();
-    texts
+fn messages(errors: &[ArchiveError]) -> Vec<String> {
+    let mut messages: Vec<_> = errors.iter().map(ToString::to_string).collect();
+    messages.dedup();
+    messages
 }
 
-async fn find<'a>(
+async fn find_target<'a>(
     archive: &Archive,
     histories: &'a [History<'a>],
-    wanted: Wanted,
+    request: RestoreRequest,
     now: Timestamp,
-) -> Result<Target<'a>, ArchiveError> {
+) -> Result<RestoreTarget<'a>, ArchiveError> {
     if histories.is_empty() {
-        return Err(ArchiveError::Empty(archive.place().to_owned()));
+        return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
     // Store time may be ahead of this machine.
-    if let Some(Moment::Time(time)) = wanted.at
+    if let Some(PointInTime::Time(time)) = request.at
         && histories.iter().all(|history| time > history.time.max(now))
     {
-        let (time, now) = (time_text(time), time_text(now));
-        return Err(ArchiveError::Refused(format!(
+        let (time, now) = (format_time(time), format_time(now));
+        return Err(ArchiveError::Rejected(format!(
             "{time} is in the future: it is {now} now. Without --at the newest state is restored"
         )));
     }
-    let unix_time = wanted.at.and_then(|at| at.as_unix_time(now));
-    let refuse = |obstacle: &Obstacle<'_>| {
-        refusal(archive.place(), histories, (wanted, unix_time), obstacle)
+    let unix_time = request.at.and_then(|at| at.as_unix_time(now));
+    let reject = |obstacle: &SelectionError<'_>| {
+        selection_error(archive.location(), histories, (request, unix_time), obstacle)
     };
     // In a directory, a clock that was far ahead has dated the objects too.
-    if let ([newest, other, ..], None) = (histories, wanted.history)
+    if let ([newest, other, ..], None) = (histories, request.history)
         && minus(newest.written, DAY) > now
     {
-        return Err(refuse(&Obstacle::SideBySide(newest.id(), other.id())));
+        return Err(reject(&SelectionError::SideBySide(newest.id(), other.id())));
     }
     let mut positions = Positions::new();
     loop {
-        match select(histories, wanted, &positions) {
+        match select(histories, request, &positions) {
             Ok(target)
                 if unix_time.is_some()
-                    && wanted.at.is_some_and(|at| at.is_far_after(target.position)) =>
+                    && request.at.is_some_and(|at| at.is_far_after(target.position)) =>
             {
-                return Err(refuse(&Obstacle::SkippedRevision));
+                return Err(reject(&SelectionError::SkippedRevision));
             }
             Ok(target) => return Ok(target),
-            Err(Obstacle::Unread(object)) => {
+            Err(SelectionError::Unread(object)) => {
                 let records = archive.read_log(object).await?;
                 positions.insert(
                     object.to_string(),
                     records.iter().filter_map(|record| record.position).collect(),
                 );
             }
-            Err(obstacle) => return Err(refuse(&obstacle)),
+            Err(obstacle) => return Err(reject(&obstacle)),
         }
     }
 }
 
 /// `unix_time`: what the wanted revision would be as a time.
-fn refusal(
-    place: &str,
+fn selection_error(
+    location: &str,
     histories: &[History<'_>],
-    (wanted, unix_time): (Wanted, Option<Timestamp>),
-    obstacle: &Obstacle<'_>,
+    (request, unix_time): (RestoreRequest, Option<Timestamp>),
+    obstacle: &SelectionError<'_>,
 ) -> ArchiveError {
-    let at = wanted.at.map_or("its end".into(), |at| at.to_string());
+    let at = request.at.map_or("its end".into(), |at| at.to_string());
     let choose = "choose one with --history";
-    let what = match obstacle {
-        Obstacle::Unread(object) => format!("{object} was not read"),
-        Obstacle::UnknownHistory => {
-            format!("{place} has no such history; one gets a new name at each start of its server")
-        }
-        Obstacle::SideBySide(one, other) => {
+    let description = match obstacle {
+        SelectionError::Unread(object) => format!("{object} was not read"),
+        SelectionError::UnknownHistory => format!(
+            "{location} has no such history; one gets a new name at each start of its server"
+        ),
+        SelectionError::SideBySide(one, other) => {
             format!(
-                "{place} has the histories {one} and {other}, and either may be the newer one; {choose}"
+                "{location} has the histories {one} and {other}, and either may be the newer one; {choose}"
             )
         }
-        Obstacle::BetweenBranches(newer, older) => {
+        SelectionError::BetweenBranches(newer, older) => {
             format!(
                 "{at} lies between two branches: history {newer} is the newer one, and {older} has other writes up to then; {choose}"
             )
         }
-        Obstacle::BeforeFirstSnapshot => format!("{at} is before the first snapshot in {place}"),
-        Obstacle::AfterLastRevision => format!("{at} is after the last one in {place}"),
-        Obstacle::SkippedRevision => format!("{at} was skipped by the store in {place}"),
-        Obstacle::InGap => {
+        SelectionError::BeforeFirstSnapshot => {
+            format!("{at} is before the first snapshot in {location}")
+        }
+        SelectionError::AfterLastRevision => format!("{at} is after the last one in {location}"),
+        SelectionError::SkippedRevision => format!("{at} was skipped by the store in {location}"),
+        SelectionError::InGap => {
             format!(
-                "{place} has a gap before {at}: the server's log did not reach back to the archive's end; choose a moment with --at"
+                "{location} has a gap before {at}: the server's log did not reach back to the archive's end; choose a moment with --at"
             )
         }
-        Obstacle::Lost(first, last) => {
+        SelectionError::Lost(first, last) => {
             format!(
-                "records {first} to {last} are missing from the log in {place}, before {at}; choose a moment with --at"
+                "records {first} to {last} are missing from the log in {location}, before {at}; choose a moment with --at"
             )
         }
-        Obstacle::NoSnapshot => format!(
-            "no snapshot leads to the newest log in {place}: it was never finished, or was deleted"
+        SelectionError::NoSnapshot => format!(
+            "no snapshot leads to the newest log in {location}: it was never finished, or was deleted"
         ),
     };
-    let spans: Vec<_> = histories.iter().flat_map(spans).map(|span| span.to_string()).collect();
+    let spans: Vec<_> =
+        histories.iter().flat_map(restorable_ranges).map(|span| span.to_string()).collect();
     let advice = unix_time
-        .map(|time| format!(". If that number is a Unix time, give --at {}", time_text(time)))
+        .map(|time| format!(". If that number is a Unix time, give --at {}", format_time(time)))
         .unwrap_or_default();
     let text = format!(
-        "{what}{advice}. Restorable: {}",
+        "{description}{advice}. Restorable: {}",
         if spans.is_empty() { "nothing".into() } else { spans.join("; ") }
     );
     match obstacle {
-        Obstacle::Lost(..) | Obstacle::NoSnapshot => ArchiveError::Incomplete(text),
-        Obstacle::InGap if wanted.at.is_none() => ArchiveError::Incomplete(text),
-        _ => ArchiveError::Refused(text),
+        SelectionError::Lost(..) | SelectionError::NoSnapshot => ArchiveError::Incomplete(text),
+        SelectionError::InGap if request.at.is_none() => ArchiveError::Incomplete(text),
+        _ => ArchiveError::Rejected(text),
     }
 }
 
 /// Gives the number of files, and of bytes. `faults`: what earlier attempts have met.
 async fn download(
     archive: &Archive,
-    Route { snapshot, log }: &Route<'_>,
-    faults: &[ArchiveError],
+    RestorePlan { snapshot, log }: &RestorePlan<'_>,
+    errors: &[ArchiveError],
     sink: &mut impl RestoreSink,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<(usize, u64), Box<Failure>> {
-    let failed = |error, object: &Object| Box::new((error, object.clone()));
+) -> Result<(usize, u64), Box<DownloadFailure>> {
+    let failed = |error, object: &ArchiveObject| Box::new((error, object.clone()));
     let files = async {
-        let (list, stored) = (archive.read_list(snapshot).await?, archive.list_files().await?);
-        list.files.iter().try_for_each(|file| stored.verify(file))?;
+        let (manifest, stored) =
+            (archive.read_manifest(snapshot).await?, archive.list_files().await?);
+        manifest.files.iter().try_for_each(|file| stored.verify(file))?;
         // Snapshots share files: a damaged one is not waited for again.
-        let known = faults.iter().find_map(|fault| match fault {
-            ArchiveError::Damaged { object, reason }
-                if list.files.iter().any(|file| file.label() == *object) =>
+        let known = errors.iter().find_map(|failure| match failure {
+            ArchiveError::Corrupt { object, reason }
+                if manifest.files.iter().any(|file| file.label() == *object) =>
             {
                 Some((object, reason))
             }
             _ => None,
         });
-        known.map_or(Ok(list.files), |(object, reason)| Err(ArchiveError::damaged(object, reason)))
+        known.map_or(Ok(manifest.files), |(object, reason)| {
+            Err(ArchiveError::corrupt(object, reason))
+        })
     };
     let files = files.await.map_err(|error| failed(error, snapshot))?;
     let bytes_expected =
@@ -332,7 +341,7 @@ async fn download(
 
 async fn write_file(
     dir: &Path,
-    file: &ListedFile,
+    file: &ManifestFile,
     downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
     advance: &mut impl FnMut(u64),
 ) -> Result<(), ArchiveError> {
@@ -347,26 +356,26 @@ async fn write_file(
 
 /// Takes all parts of the next file off a stream of downloads, also after an error, and compares its BLAKE3.
 pub(crate) async fn receive(
-    file: &ListedFile,
+    file: &ManifestFile,
     mut downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
-    take: &mut impl FnMut(&[u8]) -> Result<(), ArchiveError>,
+    consume: &mut impl FnMut(&[u8]) -> Result<(), ArchiveError>,
 ) -> Result<(), ArchiveError> {
-    let (mut hasher, mut fault) = (blake3::Hasher::new(), None);
+    let (mut hasher, mut failure) = (blake3::Hasher::new(), None);
     for _ in parts(file.bytes) {
         match downloads.next().await.transpose().map(Option::unwrap_or_default) {
             Ok(part) => {
                 hasher.update(&part);
-                take(&part)?;
+                consume(&part)?;
             }
-            Err(error) if error.is_of_one_object() => fault = Some(error),
+            Err(error) if error.affects_one_object() => failure = Some(error),
             Err(error) => return Err(error),
         }
     }
-    let is_sound = hasher.finalize().to_hex().as_str() == file.blake3;
-    fault
+    let is_intact = hasher.finalize().to_hex().as_str() == file.blake3;
+    failure
         .or_else(|| {
-            (!is_sound).then(|| {
-                ArchiveError::damaged(&file.label(), &"its contents do not have that BLAKE3")
+            (!is_intact).then(|| {
+                ArchiveError::corrupt(&file.label(), &"its contents do not have that BLAKE3")
             })
         })
         .map_or(Ok(()), Err)

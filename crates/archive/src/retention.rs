@@ -11,11 +11,11 @@ use kvstore_types::Timestamp;
 use crate::{
     history::{History, minus},
     limits::{DAY, SNAPSHOTS_KEPT_MIN},
-    object::Object,
+    object::ArchiveObject,
 };
 
 /// The server that deletes.
-pub(crate) struct Keeper<'a> {
+pub(crate) struct RetentionContext<'a> {
     /// Its last archived record.
     pub(crate) record: RecordId,
     /// Its store, and those that it was made from. Histories of other stores are left alone, unless they branch off its own.
@@ -23,39 +23,42 @@ pub(crate) struct Keeper<'a> {
     pub(crate) now: Timestamp,
     pub(crate) keep: Duration,
     /// Whether a snapshot has its list and its files.
-    pub(crate) is_whole: &'a dyn Fn(&Object) -> bool,
+    pub(crate) is_intact: &'a dyn Fn(&ArchiveObject) -> bool,
 }
 
 /// The objects that may be deleted, in the order in which to do that: lists first, the oldest first. The caller must have verified
 /// that the archive has no writes that this server lacks, because all other histories expire with the window.
-pub(crate) fn expired<'a>(histories: &[History<'a>], keeper: &Keeper<'_>) -> Vec<&'a Object> {
-    let Some(own) = histories.iter().find(|history| history.contains(keeper.record)) else {
+pub(crate) fn expired<'a>(
+    histories: &[History<'a>],
+    context: &RetentionContext<'_>,
+) -> Vec<&'a ArchiveObject> {
+    let Some(own) = histories.iter().find(|history| history.contains(context.record)) else {
         return Vec::new();
     };
     let is_old =
-        |written, time, age| written < minus(own.written, age) && time < minus(keeper.now, age);
+        |written, time, age| written < minus(own.written, age) && time < minus(context.now, age);
     // Of each history, the record from which on it is kept.
     let mut kept_from: Vec<u64> = histories
         .iter()
         .map(|history| {
             let is_ours = history.is_related_to(own)
-                || keeper.stores.iter().any(|store| **store == *history.end.store);
+                || context.stores.iter().any(|store| **store == *history.end.store);
             // A quiet history was served until this one began.
-            let served_until = history.written.max(own.parted_from(history));
+            let served_until = history.written.max(own.diverged_at(history));
             if !is_ours {
                 0
-            } else if !history.contains(keeper.record)
-                && is_old(served_until, history.time, keeper.keep.max(DAY))
+            } else if !history.contains(context.record)
+                && is_old(served_until, history.time, context.keep.max(DAY))
             {
                 u64::MAX
             } else {
                 let mut bases = history
                     .snapshots()
                     .rev()
-                    .filter(|snapshot| (keeper.is_whole)(snapshot))
+                    .filter(|snapshot| (context.is_intact)(snapshot))
                     .skip(SNAPSHOTS_KEPT_MIN - 1);
                 bases
-                    .find(|base| is_old(base.written, base.position.stamp, keeper.keep))
+                    .find(|base| is_old(base.written, base.position.stamp, context.keep))
                     .map_or(0, |base| base.last.number)
             }
         })
@@ -88,7 +91,7 @@ pub(crate) fn expired<'a>(histories: &[History<'a>], keeper: &Keeper<'_>) -> Vec
     expired
 }
 
-fn is_needed(history: &History<'_>, object: &Object, from: u64) -> bool {
+fn is_needed(history: &History<'_>, object: &ArchiveObject, from: u64) -> bool {
     let last = history.last_of(object).number;
     if object.is_log() { last > from } else { last >= from }
 }

@@ -11,27 +11,27 @@ use crate::{
     claim,
     error::ArchiveError,
     history::History,
-    object::Object,
-    snapshot_list::{FILES, SnapshotList},
-    span::{Span, spans},
+    manifest::{FILES, SnapshotManifest},
+    object::ArchiveObject,
+    restorable_range::{RestorableRange, restorable_ranges},
 };
 
-pub(crate) struct Scan {
-    pub(crate) objects: Vec<Object>,
+pub(crate) struct ArchiveScan {
+    pub(crate) objects: Vec<ArchiveObject>,
     pub(crate) files: StoredFiles,
     /// Indexed by path. An error explains why that manifest cannot be read.
-    manifests: HashMap<String, Result<SnapshotList, String>>,
+    manifests: HashMap<String, Result<SnapshotManifest, String>>,
 }
 
-impl Scan {
+impl ArchiveScan {
     /// Lists the files last, because a snapshot's files are uploaded before its manifest.
     pub(crate) async fn read(
         archive: &Archive,
-        objects: Vec<Object>,
+        objects: Vec<ArchiveObject>,
     ) -> Result<Self, ArchiveError> {
         let mut manifests = HashMap::new();
         for snapshot in objects.iter().filter(|object| object.is_snapshot()) {
-            let manifest = match archive.read_list(snapshot).await {
+            let manifest = match archive.read_manifest(snapshot).await {
                 Err(error @ ArchiveError::Storage(_)) => return Err(error),
                 read => read.map_err(|error| error.to_string()),
             };
@@ -40,12 +40,12 @@ impl Scan {
         Ok(Self { objects, manifests, files: archive.list_files().await? })
     }
 
-    pub(crate) fn manifest(&self, snapshot: &Object) -> Option<&SnapshotList> {
+    pub(crate) fn manifest(&self, snapshot: &ArchiveObject) -> Option<&SnapshotManifest> {
         self.manifests.get(&snapshot.to_string())?.as_ref().ok()
     }
 
     /// Explains why a snapshot cannot be restored. Returns `None` for a usable snapshot and for any other kind of object.
-    pub(crate) fn defect(&self, snapshot: &Object) -> Option<String> {
+    pub(crate) fn defect(&self, snapshot: &ArchiveObject) -> Option<String> {
         match self.manifests.get(&snapshot.is_snapshot().then(|| snapshot.to_string())?)? {
             Ok(manifest) => manifest
                 .files
@@ -65,13 +65,13 @@ impl Scan {
     }
 
     /// The ranges of a history that can be restored from its usable snapshots, oldest first.
-    pub(crate) fn restorable(&self, history: &History<'_>) -> Vec<Span> {
-        spans(&history.retaining(|object| self.defect(object).is_none()))
+    pub(crate) fn restorable(&self, history: &History<'_>) -> Vec<RestorableRange> {
+        restorable_ranges(&history.retaining(|object| self.defect(object).is_none()))
     }
 
     /// The ends of the histories that point-in-time restores deliberately left behind.
     pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
-        self.manifests.values().flatten().flat_map(SnapshotList::abandoned)
+        self.manifests.values().flatten().flat_map(SnapshotManifest::abandoned)
     }
 
     /// Deletes objects in their order, followed by the files that only they referred to. Also deletes the unused files of all claims that
@@ -79,10 +79,10 @@ impl Scan {
     pub(crate) async fn delete(
         &self,
         archive: &Archive,
-        objects: &[&Object],
+        objects: &[&ArchiveObject],
         claimed_before: Timestamp,
     ) -> Result<usize, ArchiveError> {
-        let (snapshots, log): (Vec<&Object>, Vec<&Object>) =
+        let (snapshots, log): (Vec<&ArchiveObject>, Vec<&ArchiveObject>) =
             objects.iter().partition(|object| object.is_snapshot());
         let deleted: HashSet<_> = snapshots.iter().map(ToString::to_string).collect();
         let kept: Vec<_> = self

@@ -13,19 +13,19 @@ use kvstore_types::{Revision, Timestamp};
 
 use crate::{
     history::{History, HistoryId, minus},
-    limits::{DAY, REVISIONS_OF_A_SYNC_MAX},
-    object::Object,
-    span::time_text,
+    limits::{DAY, REVISIONS_PER_SYNC_MAX},
+    object::ArchiveObject,
+    restorable_range::format_time,
 };
 
 /// A moment of a history. It means the last record that is not later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum PointInTime {
     Time(Timestamp),
     Revision(Revision),
 }
 
-impl Moment {
+impl PointInTime {
     /// How far a position is before it; negative for a later one.
     fn distance(self, position: Position) -> i128 {
         match self {
@@ -49,11 +49,11 @@ impl Moment {
 
     /// Whether more revisions lie between it and an earlier position than one sync has.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
-        matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_OF_A_SYNC_MAX
+        matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }
 }
 
-impl FromStr for Moment {
+impl FromStr for PointInTime {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -61,16 +61,16 @@ impl FromStr for Moment {
             text.parse::<jiff::Timestamp>()
                 .map(|time| Self::Time(Timestamp::from_micros(time.as_microsecond())))
         };
-        let moment =
+        let point =
             text.parse().map(|revision| Self::Revision(Revision(revision))).or_else(|_| time());
-        moment.map_err(|_| "give a revision, or a time with its zone, such as 2026-12-21T12:00:00Z or 2026-12-21T13:00:00+01:00")
+        point.map_err(|_| "give a revision, or a time with its zone, such as 2026-12-21T12:00:00Z or 2026-12-21T13:00:00+01:00")
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for PointInTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Time(time) => f.write_str(&time_text(*time)),
+            Self::Time(time) => f.write_str(&format_time(*time)),
             Self::Revision(revision) => write!(f, "revision {revision}"),
         }
     }
@@ -78,8 +78,8 @@ impl fmt::Display for Moment {
 
 /// What to restore. By default the end of the newest history.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wanted {
-    pub at: Option<Moment>,
+pub struct RestoreRequest {
+    pub at: Option<PointInTime>,
     pub history: Option<HistoryId>,
 }
 
@@ -88,19 +88,19 @@ pub(crate) type Positions = HashMap<String, Vec<Position>>;
 
 /// A record of a history.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Target<'a> {
+pub(crate) struct RestoreTarget<'a> {
     pub(crate) history: &'a History<'a>,
     /// An object that has it.
-    pub(crate) object: &'a Object,
+    pub(crate) object: &'a ArchiveObject,
     pub(crate) record: RecordId,
     pub(crate) position: Position,
 }
 
 /// Why there is no target.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle<'a> {
+pub(crate) enum SelectionError<'a> {
     /// The positions in this object decide.
-    Unread(&'a Object),
+    Unread(&'a ArchiveObject),
     UnknownHistory,
     /// Either of the two may be the newer one.
     SideBySide(HistoryId, HistoryId),
@@ -120,20 +120,20 @@ pub(crate) enum Obstacle<'a> {
 /// The record that is wanted, where a snapshot and the log lead to it. `histories` are in their order, and not empty.
 pub(crate) fn select<'a>(
     histories: &'a [History<'a>],
-    wanted: Wanted,
+    request: RestoreRequest,
     positions: &Positions,
-) -> Result<Target<'a>, Obstacle<'a>> {
+) -> Result<RestoreTarget<'a>, SelectionError<'a>> {
     let histories: Vec<_> = histories
         .iter()
-        .filter(|history| wanted.history.is_none_or(|id| history.id() == id))
+        .filter(|history| request.history.is_none_or(|id| history.id() == id))
         .collect();
-    let (newest, others) = histories.split_first().ok_or(Obstacle::UnknownHistory)?;
-    let Some(at) = wanted.at else {
-        if let Some(other) = others.iter().find(|other| newest.is_rival_of(other)) {
-            return Err(Obstacle::SideBySide(newest.id(), other.id()));
+    let (newest, others) = histories.split_first().ok_or(SelectionError::UnknownHistory)?;
+    let Some(at) = request.at else {
+        if let Some(other) = others.iter().find(|other| newest.conflicts_with(other)) {
+            return Err(SelectionError::SideBySide(newest.id(), other.id()));
         }
         return reachable(
-            Target {
+            RestoreTarget {
                 history: newest,
                 object: newest.end,
                 record: newest.end.last,
@@ -142,37 +142,43 @@ pub(crate) fn select<'a>(
             None,
         );
     };
-    if matches!(at, Moment::Revision(_))
+    if matches!(at, PointInTime::Revision(_))
         && histories.iter().all(|history| at.distance(history.end.position) > 0)
     {
-        return Err(Obstacle::AfterLastRevision);
+        return Err(SelectionError::AfterLastRevision);
     }
     let targets: Vec<_> = histories
         .iter()
         .filter_map(|history| last_at(history, at, positions).transpose())
         .collect::<Result<_, _>>()?;
-    let (target, others) = targets.split_first().ok_or(Obstacle::BeforeFirstSnapshot)?;
-    let has_other_writes = |other: &&Target<'_>| {
+    let (target, others) = targets.split_first().ok_or(SelectionError::BeforeFirstSnapshot)?;
+    let has_other_writes = |other: &&RestoreTarget<'_>| {
         !target.history.contains(other.record)
             && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number)
     };
     for other in others.iter().filter(has_other_writes) {
         let (own, theirs) = (at.distance(target.position), at.distance(other.position));
-        let have_parted = !other.history.contains(target.record);
-        if have_parted && target.history.is_rival_of(other.history) {
-            return Err(Obstacle::SideBySide(target.history.id(), other.history.id()));
+        let have_diverged = !other.history.contains(target.record);
+        if have_diverged && target.history.conflicts_with(other.history) {
+            return Err(SelectionError::SideBySide(target.history.id(), other.history.id()));
         }
-        if theirs < own || have_parted && theirs == own && matches!(at, Moment::Revision(_)) {
-            return Err(Obstacle::BetweenBranches(target.history.id(), other.history.id()));
+        if theirs < own || have_diverged && theirs == own && matches!(at, PointInTime::Revision(_))
+        {
+            return Err(SelectionError::BetweenBranches(target.history.id(), other.history.id()));
         }
     }
     let target = reachable(*target, Some(at))?;
     // The moment may lie among the records that an older branch lacks.
-    let ends_at_hole = |other: &&Target<'_>| {
-        matches!(reachable(**other, Some(at)), Err(Obstacle::InGap | Obstacle::Lost(..)))
+    let ends_at_hole = |other: &&RestoreTarget<'_>| {
+        matches!(
+            reachable(**other, Some(at)),
+            Err(SelectionError::InGap | SelectionError::Lost(..))
+        )
     };
     match others.iter().filter(|other| other.record == target.record).find(ends_at_hole) {
-        Some(other) => Err(Obstacle::BetweenBranches(target.history.id(), other.history.id())),
+        Some(other) => {
+            Err(SelectionError::BetweenBranches(target.history.id(), other.history.id()))
+        }
         None => Ok(target),
     }
 }
@@ -180,10 +186,10 @@ pub(crate) fn select<'a>(
 /// The last record of a history that is not later than a moment.
 fn last_at<'a>(
     history: &'a History<'a>,
-    at: Moment,
+    at: PointInTime,
     positions: &Positions,
-) -> Result<Option<Target<'a>>, Obstacle<'a>> {
-    let mut found: Option<Target<'a>> = None;
+) -> Result<Option<RestoreTarget<'a>>, SelectionError<'a>> {
+    let mut found: Option<RestoreTarget<'a>> = None;
     for object in history.objects().rev() {
         let last = history.last_of(object);
         if at.distance(object.lowest()) < 0
@@ -194,7 +200,8 @@ fn last_at<'a>(
         let within = if last == object.last && at.distance(object.position) >= 0 {
             Some((last.number, object.position))
         } else {
-            let positions = positions.get(&object.to_string()).ok_or(Obstacle::Unread(object))?;
+            let positions =
+                positions.get(&object.to_string()).ok_or(SelectionError::Unread(object))?;
             (object.first()..=last.number)
                 .zip(positions.iter().copied())
                 .filter(|(_, position)| at.distance(*position) >= 0)
@@ -203,39 +210,55 @@ fn last_at<'a>(
         if let Some((number, position)) =
             within.filter(|(number, _)| found.is_none_or(|found| found.record.number < *number))
         {
-            found = Some(Target { history, object, record: RecordId { number, ..last }, position });
+            found = Some(RestoreTarget {
+                history,
+                object,
+                record: RecordId { number, ..last },
+                position,
+            });
         }
     }
     Ok(found)
 }
 
 /// Refuses a target that no snapshot leads to, and a moment that may lie in the missing records after it.
-fn reachable<'a>(target: Target<'a>, at: Option<Moment>) -> Result<Target<'a>, Obstacle<'a>> {
+fn reachable<'a>(
+    target: RestoreTarget<'a>,
+    at: Option<PointInTime>,
+) -> Result<RestoreTarget<'a>, SelectionError<'a>> {
     let (history, number) = (target.history, target.record.number);
     let holes = history.holes();
     let hole = if history.bases_of(number).next().is_some() {
         holes.iter().find(|(records, _)| {
             *records.start() == number + 1 && at.is_some_and(|at| at.distance(target.position) > 0)
         })
-    } else if let Some(object) = same_before_hole(&target, at) {
-        return Ok(Target { history, object, record: object.last, position: object.position });
+    } else if let Some(object) = equivalent_before_gap(&target, at) {
+        return Ok(RestoreTarget {
+            history,
+            object,
+            record: object.last,
+            position: object.position,
+        });
     } else {
         let before_first = if history.snapshots().next().is_some() {
-            Obstacle::BeforeFirstSnapshot
+            SelectionError::BeforeFirstSnapshot
         } else {
-            Obstacle::NoSnapshot
+            SelectionError::NoSnapshot
         };
         Some(holes.iter().rfind(|(records, _)| *records.end() <= number).ok_or(before_first)?)
     };
     match hole {
         None => Ok(target),
-        Some((_, true)) => Err(Obstacle::InGap),
-        Some((records, false)) => Err(Obstacle::Lost(*records.start(), *records.end())),
+        Some((_, true)) => Err(SelectionError::InGap),
+        Some((records, false)) => Err(SelectionError::Lost(*records.start(), *records.end())),
     }
 }
 
 /// A restorable object that ends at the same moment as a later target: the records between them wrote nothing, as when a cluster was begun.
-fn same_before_hole<'a>(target: &Target<'a>, at: Option<Moment>) -> Option<&'a Object> {
+fn equivalent_before_gap<'a>(
+    target: &RestoreTarget<'a>,
+    at: Option<PointInTime>,
+) -> Option<&'a ArchiveObject> {
     let history = target.history;
     let is_same = |position| {
         at.map_or(position == target.position, |at| {
@@ -253,27 +276,32 @@ fn same_before_hole<'a>(target: &Target<'a>, at: Option<Moment>) -> Option<&'a O
 
 /// A snapshot, and the log objects that lead from it to a target.
 #[derive(Debug)]
-pub(crate) struct Route<'a> {
-    pub(crate) snapshot: &'a Object,
+pub(crate) struct RestorePlan<'a> {
+    pub(crate) snapshot: &'a ArchiveObject,
     /// Each with the last record that is taken of it.
-    pub(crate) log: Vec<(&'a Object, u64)>,
+    pub(crate) log: Vec<(&'a ArchiveObject, u64)>,
 }
 
 /// The shortest route to a target without the objects at these paths.
-pub(crate) fn route<'a>(target: &Target<'a>, avoided: &HashSet<String>) -> Option<Route<'a>> {
+pub(crate) fn plan_restore<'a>(
+    target: &RestoreTarget<'a>,
+    avoided: &HashSet<String>,
+) -> Option<RestorePlan<'a>> {
     let (history, goal) = (target.history, target.record);
-    let is_usable = |object: &&Object| avoided.is_empty() || !avoided.contains(&object.to_string());
-    let objects = &history.stretch_of(goal.number)?.objects;
+    let is_usable =
+        |object: &&ArchiveObject| avoided.is_empty() || !avoided.contains(&object.to_string());
+    let objects = &history.range_of(goal.number)?.objects;
     history.bases_of(goal.number).rev().filter(is_usable).find_map(|snapshot| {
         let (mut reached, mut log) = (snapshot.last, Vec::new());
         for object in objects.iter().copied().filter(|object| object.is_log()).filter(is_usable) {
             let last = history.last_of(object).number.min(goal.number);
             // By ids, not by numbers: records are never applied to the state of another branch.
-            if last > reached.number && (object.before() == Some(reached) || object.has(reached)) {
+            if last > reached.number && (object.before() == Some(reached) || object.covers(reached))
+            {
                 reached = RecordId { number: last, ..object.last };
                 log.push((object, last));
             }
         }
-        (reached == goal).then_some(Route { snapshot, log })
+        (reached == goal).then_some(RestorePlan { snapshot, log })
     })
 }

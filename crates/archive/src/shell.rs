@@ -2,7 +2,7 @@
 
 /// Returns the text as a single shell word, with quotes only if it needs them.
 #[must_use]
-pub fn shell_word(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     let is_plain =
         text.chars().all(|character| character.is_alphanumeric() || "/:._-+@,".contains(character));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }

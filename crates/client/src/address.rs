@@ -1,4 +1,5 @@
-//! `Address`: where a server is, and the URL of each of its resources. The one place that spells paths.
+//! `ServerAddress`: where a server is, and the URL of each of its resources. The one place that
+//! spells paths.
 
 use kvstore_types::Key;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -46,9 +47,9 @@ pub enum AddressError {
 
 /// The base URL of a server, without a slash at its end.
 #[derive(Debug, Clone)]
-pub(crate) struct Address(String);
+pub(crate) struct ServerAddress(String);
 
-impl Address {
+impl ServerAddress {
     pub(crate) fn parse(text: &str) -> Result<Self, AddressError> {
         let text = text.trim();
         if !text.contains("://") {
@@ -86,7 +87,7 @@ impl Address {
     /// The URL of a key. Paths that clients and proxies rewrite are avoided: such keys travel in the query.
     pub(crate) fn key(&self, key: &Key, query: &[(&str, String)]) -> String {
         let encoded = utf8_percent_encode(key.as_str(), ENCODED);
-        if is_rewritten(key.as_str()) {
+        if is_unsafe_in_path(key.as_str()) {
             let mut url = format!("{}/kv-store/v1/kv/?key={encoded}", self.0);
             push_query(&mut url, '&', query);
             return url;
@@ -135,25 +136,25 @@ impl Address {
 
     /// The nodes of the cluster, or one of them by its id.
     pub(crate) fn members(&self, id: &str) -> String {
-        self.one_of("cluster/members", id)
+        self.resource_url("cluster/members", id)
     }
 
     /// The leader of the cluster.
     pub(crate) fn leader(&self) -> String {
-        self.one_of("cluster/leader", "")
+        self.resource_url("cluster/leader", "")
     }
 
     /// All tokens, or one of them by its name.
     pub(crate) fn tokens(&self, name: &str) -> String {
-        self.one_of("tokens", name)
+        self.resource_url("tokens", name)
     }
 
     /// The caller's own rights.
     pub(crate) fn access(&self) -> String {
-        self.one_of("access", "")
+        self.resource_url("access", "")
     }
 
-    fn one_of(&self, collection: &str, id: &str) -> String {
+    fn resource_url(&self, collection: &str, id: &str) -> String {
         let id = utf8_percent_encode(id, ENCODED);
         let mut url = format!("{}/kv-store/v1/{collection}/{id}", self.0);
         if !url.ends_with('/') {
@@ -176,7 +177,7 @@ pub(crate) fn decode_key(header: &str) -> Option<String> {
     percent_encoding::percent_decode_str(header).decode_utf8().ok().map(Into::into)
 }
 
-fn is_rewritten(key: &str) -> bool {
+fn is_unsafe_in_path(key: &str) -> bool {
     key.split('/').any(|segment| matches!(segment, "" | "." | ".."))
 }
 
@@ -196,11 +197,13 @@ mod tests {
     use super::*;
 
     fn url_of(text: &str) -> String {
-        Address::parse("http://h:1").expect("an address").key(&Key::new(text).expect("a key"), &[])
+        ServerAddress::parse("http://h:1")
+            .expect("an address")
+            .key(&Key::new(text).expect("a key"), &[])
     }
 
     #[test]
-    fn a_key_travels_in_the_path_unless_something_on_the_way_would_rewrite_it() {
+    fn key_is_sent_in_the_path_unless_it_could_be_normalized() {
         assert_eq!(url_of("user:1"), "http://h:1/kv-store/v1/kv/user%3A1/");
         assert_eq!(url_of("a/b é%"), "http://h:1/kv-store/v1/kv/a%2Fb%20%C3%A9%25/");
         assert_eq!(url_of("batch"), "http://h:1/kv-store/v1/kv/batch/");
@@ -214,21 +217,21 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_http_with_a_host_and_nothing_else() {
-        assert_eq!(Address::parse("http://h:1/").expect("an address").as_str(), "http://h:1");
+    fn address_must_be_a_plain_http_or_https_url() {
+        assert_eq!(ServerAddress::parse("http://h:1/").expect("an address").as_str(), "http://h:1");
         assert_eq!(
-            Address::parse("http://h:1/kv-store/v1/").expect("an address").as_str(),
+            ServerAddress::parse("http://h:1/kv-store/v1/").expect("an address").as_str(),
             "http://h:1"
         );
         assert_eq!(
-            Address::parse("localhost:8000").expect_err("no scheme"),
+            ServerAddress::parse("localhost:8000").expect_err("no scheme"),
             AddressError::NoScheme("localhost:8000".into())
         );
-        assert!(Address::parse("https://h/db").expect("an address").is_encrypted());
-        assert!(matches!(Address::parse("ftp://h"), Err(AddressError::Scheme { .. })));
+        assert!(ServerAddress::parse("https://h/db").expect("an address").is_encrypted());
+        assert!(matches!(ServerAddress::parse("ftp://h"), Err(AddressError::Scheme { .. })));
         for text in ["http://", "http://u:p@h", "http://h?x=1", "http://h:99999"] {
             assert!(
-                matches!(Address::parse(text), Err(AddressError::Malformed { .. })),
+                matches!(ServerAddress::parse(text), Err(AddressError::Malformed { .. })),
                 "{text} was taken"
             );
         }

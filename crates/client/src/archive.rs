@@ -2,7 +2,7 @@
 
 use crate::{
     Client, ClientError,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 impl Client {
@@ -12,6 +12,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn request_archive_snapshot(&self) -> Result<(), ClientError> {
         let url = self.address.archive_snapshot();
-        self.send(Repeat::Never, Pass::Success, || self.http.post(&url)).await.map(drop)
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || self.http.post(&url))
+            .await
+            .map(drop)
     }
 }

@@ -30,6 +30,6 @@ impl BackupStream {
     /// # Errors
     /// See [`ClientError`].
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, ClientError> {
-        self.response.chunk().await.map_err(|error| self.client.transport(&error))
+        self.response.chunk().await.map_err(|error| self.client.transport_error(&error))
     }
 }

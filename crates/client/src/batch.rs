@@ -10,7 +10,7 @@ use crate::{
     Client, ClientError, EncodedItems,
     entry::wire_value,
     put::{http_date, with_conditions},
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// One value of a batch.
@@ -60,7 +60,7 @@ struct WireItem<'a> {
 }
 
 #[derive(Deserialize)]
-struct WireAnswer {
+struct WireBatchResponse {
     count: usize,
     revision: Option<u64>,
 }
@@ -136,8 +136,9 @@ impl Client {
                 .header("prefer", "return=minimal");
             with_conditions(request.body(body.clone()), None, idempotency)
         };
-        let answer = self.send(Repeat::of(idempotency), Pass::Success, build).await?;
-        let wire: WireAnswer = answer.json()?;
+        let response =
+            self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
+        let wire: WireBatchResponse = response.json()?;
         if wire.count != count {
             return Err(ClientError::BadAnswer(format!(
                 "{count} items were sent, and {} are answered",
@@ -147,7 +148,7 @@ impl Client {
         Ok(BatchAnswer {
             count: wire.count,
             revision: wire.revision.map(Revision),
-            replayed: answer.replayed(),
+            replayed: response.replayed(),
         })
     }
 }

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::{
     Backoff, Client, ClientError, Entry,
-    entry::AnsweredEntry,
+    entry::ResponseEntry,
     limits::CLIENT_CHANGES_WAIT_SECONDS_MAX,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// What became of a key.
@@ -115,11 +115,13 @@ impl Changes {
         query.extend(self.from_beginning.then(|| ("initial", "true".to_owned())));
         query.extend(self.cursor.clone().map(|cursor| ("cursor", cursor)));
         let url = self.client.address.changes(&query);
-        let answer =
-            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await;
+        let response = self
+            .client
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
+            .await;
         self.paused_until =
-            answer.as_ref().err().map(|error| Instant::now() + self.backoff.after(error));
-        let page: WireChanges = answer?.json()?;
+            response.as_ref().err().map(|error| Instant::now() + self.backoff.after(error));
+        let page: WireChanges = response?.json()?;
         self.backoff = Backoff::default();
         let changes =
             page.changes.iter().map(|change| Change::parse(change)).collect::<Result<_, _>>()?;
@@ -143,7 +145,7 @@ impl Change {
         let key = || Key::new(&key).map_err(|error| bad(error.to_string()));
         match r#type.as_str() {
             "put" => {
-                let AnsweredEntry(entry) =
+                let ResponseEntry(entry) =
                     serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
                 Ok(Self::Put(entry))
             }

@@ -6,14 +6,14 @@ use std::{
     time::Duration,
 };
 
-use kvstore_tls::Trust;
+use kvstore_tls::TrustSource;
 use kvstore_types::limits;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use rustls::ClientConfig;
 
 use crate::{
     AddressError, ClientError,
-    address::Address,
+    address::ServerAddress,
     limits::{CLIENT_CONNECT_MS_MAX, CLIENT_IDLE_MS_MAX},
     proxy::HttpsProxy,
     retries::Retries,
@@ -22,7 +22,7 @@ use crate::{
 /// A client of one server. Cheap to clone; clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Client {
-    pub(crate) address: Address,
+    pub(crate) address: ServerAddress,
     pub(crate) http: reqwest::Client,
     /// After so much silence a request is given up.
     pub(crate) timeout: Duration,
@@ -30,7 +30,7 @@ pub struct Client {
     pub(crate) proxy: Option<String>,
     pub(crate) retries: Retries,
     /// Once it has, a refused connection is an outage, and no wrong address.
-    pub(crate) has_answered: Arc<AtomicBool>,
+    pub(crate) has_responded: Arc<AtomicBool>,
 }
 
 /// How a client speaks to its server.
@@ -93,7 +93,7 @@ impl Client {
     /// # Errors
     /// The URL, the token or the authorities can't be used.
     pub fn with_options(url: &str, options: &ClientOptions) -> Result<Self, ClientError> {
-        let address = Address::parse(url)?;
+        let address = ServerAddress::parse(url)?;
         let tls = tls(&address, options);
         Self::build(address, options, tls)
     }
@@ -104,7 +104,7 @@ impl Client {
     /// The URL can't be used.
     pub fn unverified(url: &str, timeout: Duration) -> Result<Self, ClientError> {
         Self::build(
-            Address::parse(url)?,
+            ServerAddress::parse(url)?,
             &ClientOptions { timeout, ..ClientOptions::default() },
             kvstore_tls::unverified_config(),
         )
@@ -117,7 +117,7 @@ impl Client {
     }
 
     fn build(
-        address: Address,
+        address: ServerAddress,
         options: &ClientOptions,
         tls: Result<ClientConfig, String>,
     ) -> Result<Self, ClientError> {
@@ -131,7 +131,7 @@ impl Client {
         let proxy = options
             .proxy
             .as_ref()
-            .filter(|proxy| address.is_encrypted() && !proxy.passes_over(address.host()));
+            .filter(|proxy| address.is_encrypted() && !proxy.is_bypassed_for(address.host()));
         let (proxy, proxy_address) = proxy.map(HttpsProxy::resolve).transpose()?.unzip();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)
@@ -160,7 +160,7 @@ impl Client {
             timeout: options.timeout,
             proxy: proxy_address,
             retries: Retries::default(),
-            has_answered: Arc::default(),
+            has_responded: Arc::default(),
         })
     }
 
@@ -171,14 +171,14 @@ impl Client {
     }
 }
 
-fn tls(address: &Address, options: &ClientOptions) -> Result<ClientConfig, String> {
+fn tls(address: &ServerAddress, options: &ClientOptions) -> Result<ClientConfig, String> {
     if let Some(certificate) = options.certificate.as_deref().filter(|_| address.is_encrypted()) {
         return kvstore_tls::known_certificate_config(certificate, options.ca_file.as_deref());
     }
     if address.is_encrypted() {
         return kvstore_tls::client_config(
-            options.ca_file.as_deref().map_or(Trust::System, Trust::File),
+            options.ca_file.as_deref().map_or(TrustSource::System, TrustSource::File),
         );
     }
-    kvstore_tls::config_without_authorities()
+    kvstore_tls::config_without_roots()
 }

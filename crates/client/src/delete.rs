@@ -5,7 +5,7 @@ use kvstore_types::{Condition, IdempotencyKey, Key};
 use crate::{
     Client, ClientError,
     put::with_conditions,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// What goes with a delete.
@@ -27,12 +27,13 @@ impl Client {
         let build = || {
             with_conditions(self.http.delete(&url), options.condition, options.idempotency.as_ref())
         };
-        let answer =
-            self.send(Repeat::of(options.idempotency.as_ref()), Pass::Absent, build).await?;
-        if answer.status == 404 {
+        let response = self
+            .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::KeyNotFound, build)
+            .await?;
+        if response.status == 404 {
             return Ok(false);
         }
-        answer.check_key(key)?;
+        response.check_key(key)?;
         Ok(true)
     }
 }

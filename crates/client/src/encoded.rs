@@ -54,9 +54,9 @@ impl EncodedItems {
     }
 
     /// The body of a request that holds them, after these first bytes of an object.
-    pub(crate) fn body(&self, before: &str) -> Vec<u8> {
-        let mut body = Vec::with_capacity(self.json.len() + before.len() + 16);
-        body.extend_from_slice(before.as_bytes());
+    pub(crate) fn body(&self, prefix: &str) -> Vec<u8> {
+        let mut body = Vec::with_capacity(self.json.len() + prefix.len() + 16);
+        body.extend_from_slice(prefix.as_bytes());
         body.extend_from_slice(b"\"items\":[");
         body.extend_from_slice(&self.json);
         body.extend_from_slice(b"]}");
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_are_joined_and_can_be_left_out() {
+    fn items_are_joined_and_can_be_filtered() {
         let mut items = EncodedItems::default();
         for item in ["{\"key\":\"a\"}", "{\"key\":\"b\"}", "{\"key\":\"c\"}"] {
             items.push(item.as_bytes());

@@ -46,16 +46,16 @@ pub struct RawEntry {
 /// The JSON form of the wire contract.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut members = serializer.serialize_map(None)?;
-        members.serialize_entry("key", self.key.as_str())?;
+        let mut fields = serializer.serialize_map(None)?;
+        fields.serialize_entry("key", self.key.as_str())?;
         let is_json = self.content_type.as_deref() == Some(MediaType::JSON);
         if let Some(document) = self
             .value
             .as_ref()
             .filter(|_| is_json)
-            .and_then(|value| on_one_line(str::from_utf8(value).ok()?))
+            .and_then(|value| single_line_json(str::from_utf8(value).ok()?))
         {
-            members.serialize_entry("value", document)?;
+            fields.serialize_entry("value", document)?;
         } else if let Some(value) = &self.value {
             // Without `encoding` a string would be one among JSON values.
             let (text, encoding) = if is_json {
@@ -63,66 +63,68 @@ impl Serialize for Entry {
             } else {
                 wire_value(value)
             };
-            members.serialize_entry("value", &text)?;
+            fields.serialize_entry("value", &text)?;
             encoding
                 .iter()
-                .try_for_each(|encoding| members.serialize_entry("encoding", encoding))?;
+                .try_for_each(|encoding| fields.serialize_entry("encoding", encoding))?;
         }
         self.content_type
             .iter()
-            .try_for_each(|media_type| members.serialize_entry("content_type", media_type))?;
-        members.serialize_entry("version", &self.version)?;
-        members.serialize_entry("revision", &self.revision.0)?;
-        members.serialize_entry("created_at", &self.created_at)?;
-        members.serialize_entry("updated_at", &self.updated_at)?;
-        self.expires_at.iter().try_for_each(|time| members.serialize_entry("expires_at", time))?;
-        members.end()
+            .try_for_each(|media_type| fields.serialize_entry("content_type", media_type))?;
+        fields.serialize_entry("version", &self.version)?;
+        fields.serialize_entry("revision", &self.revision.0)?;
+        fields.serialize_entry("created_at", &self.created_at)?;
+        fields.serialize_entry("updated_at", &self.updated_at)?;
+        self.expires_at.iter().try_for_each(|time| fields.serialize_entry("expires_at", time))?;
+        fields.end()
     }
 }
 
 /// An entry in an answer. `Entry` itself is not `Deserialize`, since this works for JSON in memory alone.
 #[derive(Debug)]
-pub(crate) struct AnsweredEntry(pub(crate) Entry);
+pub(crate) struct ResponseEntry(pub(crate) Entry);
 
-impl<'de> Deserialize<'de> for AnsweredEntry {
+impl<'de> Deserialize<'de> for ResponseEntry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        entry_of(&WireEntry::deserialize(deserializer)?).map(Self).map_err(serde::de::Error::custom)
+        entry_from_wire(&WireEntry::deserialize(deserializer)?)
+            .map(Self)
+            .map_err(serde::de::Error::custom)
     }
 }
 
-fn entry_of(wire: &WireEntry<'_>) -> Result<Entry, String> {
-    let Text(name) = member(wire.key, "key")?;
+fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
+    let Text(name) = parse_field(wire.key, "key")?;
     let (encoding, content_type): (Option<String>, Option<String>) =
-        (member(wire.encoding, "encoding")?, member(wire.content_type, "content_type")?);
+        (parse_field(wire.encoding, "encoding")?, parse_field(wire.content_type, "content_type")?);
     let value = wire.value.map(|raw| match (encoding.as_deref(), content_type.as_deref()) {
         (None, Some(MediaType::JSON)) => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
-        (encoding, _) => bytes_of(member(Some(raw), "value")?, encoding),
+        (encoding, _) => decode_value(parse_field(Some(raw), "value")?, encoding),
     });
     Ok(Entry {
         key: Key::new(&name).map_err(|error| format!("it names {name:?}, and {error}"))?,
         value: value.transpose().map_err(|reason| format!("the value of {name:?}: {reason}"))?,
         content_type,
-        version: member(wire.version, "version")?,
-        revision: Revision(member(wire.revision, "revision")?),
-        created_at: member(wire.created_at, "created_at")?,
-        updated_at: member(wire.updated_at, "updated_at")?,
-        expires_at: member(wire.expires_at, "expires_at")?,
+        version: parse_field(wire.version, "version")?,
+        revision: Revision(parse_field(wire.revision, "revision")?),
+        created_at: parse_field(wire.created_at, "created_at")?,
+        updated_at: parse_field(wire.updated_at, "updated_at")?,
+        expires_at: parse_field(wire.expires_at, "expires_at")?,
     })
 }
 
 /// A member as its type. An absent one is `null`, which an `Option` alone takes.
-fn member<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, name: &str) -> Result<T, String> {
+fn parse_field<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, name: &str) -> Result<T, String> {
     serde_json::from_str(raw.map_or("null", RawValue::get))
         .map_err(|error| format!("`{name}`: {}", json_fault(&error)))
 }
 
 /// A document that can stand among others, a line each. One with line breaks must not be rewritten: it has another form there.
-fn on_one_line(document: &str) -> Option<&RawValue> {
+fn single_line_json(document: &str) -> Option<&RawValue> {
     if document.contains(['\n', '\r']) { None } else { serde_json::from_str(document).ok() }
 }
 
 /// A value's JSON on a line among others: one with line breaks is base64, with its name beside it.
-pub(crate) fn among_lines(value: &str) -> Cow<'_, str> {
+pub(crate) fn ndjson_value(value: &str) -> Cow<'_, str> {
     if value.contains(['\n', '\r']) {
         format!("\"{}\",\"encoding\":\"{BASE64}\"", STANDARD.encode(value)).into()
     } else {
@@ -139,7 +141,7 @@ pub(crate) fn wire_value(value: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
 }
 
 /// The bytes of a value from its JSON form.
-pub(crate) fn bytes_of(text: String, encoding: Option<&str>) -> Result<Bytes, String> {
+pub(crate) fn decode_value(text: String, encoding: Option<&str>) -> Result<Bytes, String> {
     match encoding {
         None => Ok(text.into()),
         Some("base64") => STANDARD

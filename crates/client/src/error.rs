@@ -47,7 +47,7 @@ pub enum ClientError {
         reason: String,
     },
     /// A condition of the write did not hold.
-    #[error("{}{}", problem.detail, problem.listed())]
+    #[error("{}{}", problem.detail, problem.error_list())]
     ConditionFailed {
         /// What the server said; for a batch its `errors` point at the items.
         problem: Box<Problem>,
@@ -166,37 +166,37 @@ pub struct Fault {
 }
 
 /// Faults that a message names; the rest are counted.
-const FAULTS_SHOWN: usize = 5;
+const ERRORS_SHOWN: usize = 5;
 
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let said = if self.detail.is_empty() { &self.title } else { &self.detail };
-        write!(f, "{said} (HTTP {}", self.status)?;
+        let message = if self.detail.is_empty() { &self.title } else { &self.detail };
+        write!(f, "{message} (HTTP {}", self.status)?;
         if let Some(id) = &self.request_id {
             write!(f, ", request {id}")?;
         }
-        write!(f, "){}", self.listed())
+        write!(f, "){}", self.error_list())
     }
 }
 
 impl Problem {
     /// The faults that the detail does not tell itself.
-    fn listed(&self) -> Listed<'_> {
-        let is_told = matches!(&self.errors[..], [only] if self.detail.contains(&only.detail));
-        Listed(if is_told { &[] } else { &self.errors })
+    fn error_list(&self) -> ErrorList<'_> {
+        let is_in_detail = matches!(&self.errors[..], [only] if self.detail.contains(&only.detail));
+        ErrorList(if is_in_detail { &[] } else { &self.errors })
     }
 }
 
 /// Faults, each in a line of its own.
-struct Listed<'a>(&'a [Fault]);
+struct ErrorList<'a>(&'a [Fault]);
 
-impl std::fmt::Display for Listed<'_> {
+impl std::fmt::Display for ErrorList<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for fault in self.0.iter().take(FAULTS_SHOWN) {
-            write!(f, "\n  {}: {}", fault.pointer.as_deref().unwrap_or("-"), fault.detail)?;
+        for error in self.0.iter().take(ERRORS_SHOWN) {
+            write!(f, "\n  {}: {}", error.pointer.as_deref().unwrap_or("-"), error.detail)?;
         }
-        if self.0.len() > FAULTS_SHOWN {
-            write!(f, "\n  and {} more", self.0.len() - FAULTS_SHOWN)?;
+        if self.0.len() > ERRORS_SHOWN {
+            write!(f, "\n  and {} more", self.0.len() - ERRORS_SHOWN)?;
         }
         Ok(())
     }

@@ -4,8 +4,8 @@ use kvstore_types::Key;
 
 use crate::{
     Client, ClientError, Entry, RawEntry,
-    entry::AnsweredEntry,
-    send::{Pass, RawAnswer, Repeat},
+    entry::ResponseEntry,
+    send::{AcceptedStatus, BufferedResponse, RetrySafety},
 };
 
 impl Client {
@@ -14,13 +14,15 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn get(&self, key: &Key) -> Result<Option<Entry>, ClientError> {
-        let answer = self
-            .send(Repeat::Read, Pass::Absent, || self.http.get(self.address.key(key, &[])))
+        let response = self
+            .send(RetrySafety::Read, AcceptedStatus::KeyNotFound, || {
+                self.http.get(self.address.key(key, &[]))
+            })
             .await?;
-        if answer.status == 404 {
+        if response.status == 404 {
             return Ok(None);
         }
-        let AnsweredEntry(entry) = answer.json()?;
+        let ResponseEntry(entry) = response.json()?;
         if entry.key != *key {
             return Err(ClientError::BadAnswer(format!(
                 "{key:?} was asked for, and the answer is about {:?}",
@@ -36,25 +38,25 @@ impl Client {
     /// See [`ClientError`].
     pub async fn get_raw(&self, key: &Key) -> Result<Option<RawEntry>, ClientError> {
         let url = self.address.key(key, &[]);
-        let answer = self
-            .send(Repeat::Read, Pass::Absent, || {
+        let response = self
+            .send(RetrySafety::Read, AcceptedStatus::KeyNotFound, || {
                 self.http.get(&url).header("accept", "application/octet-stream")
             })
             .await?;
-        if answer.status == 404 {
+        if response.status == 404 {
             return Ok(None);
         }
-        raw_entry(answer).map(Some)
+        raw_entry(response).map(Some)
     }
 }
 
-fn raw_entry(answer: RawAnswer) -> Result<RawEntry, ClientError> {
+fn raw_entry(response: BufferedResponse) -> Result<RawEntry, ClientError> {
     let missing =
         |name: &str| ClientError::BadAnswer(format!("it has no {name} header that can be read"));
-    let revision = answer.revision().ok_or_else(|| missing("ETag"))?;
-    let version = answer
+    let revision = response.revision().ok_or_else(|| missing("ETag"))?;
+    let version = response
         .header("kv-version")
         .and_then(|text| text.parse().ok())
         .ok_or_else(|| missing("KV-Version"))?;
-    Ok(RawEntry { value: answer.body, version, revision })
+    Ok(RawEntry { value: response.body, version, revision })
 }

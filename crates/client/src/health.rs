@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Client, ClientError,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// What a node says of itself.
@@ -33,16 +33,17 @@ impl Client {
     /// See [`ClientError`].
     pub async fn readiness(&self) -> Result<Readiness, ClientError> {
         let url = self.address.ready();
-        let answer = self.send(Repeat::Probe, Pass::Unready, || self.http.get(&url)).await?;
-        let state = std::str::from_utf8(&answer.body).unwrap_or_default().trim();
-        let is_word = !state.is_empty()
+        let response =
+            self.send(RetrySafety::Probe, AcceptedStatus::Unready, || self.http.get(&url)).await?;
+        let state = std::str::from_utf8(&response.body).unwrap_or_default().trim();
+        let is_state_name = !state.is_empty()
             && state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        if !is_word {
+        if !is_state_name {
             return Err(ClientError::BadAnswer(
                 "what it says of its state is no word of a kvstore".into(),
             ));
         }
-        Ok(Readiness { ready: answer.status == 200, state: state.to_owned() })
+        Ok(Readiness { ready: response.status == 200, state: state.to_owned() })
     }
 
     /// Asks the node how it is. A node that says it is unhealthy is an answer, not an error.
@@ -51,11 +52,13 @@ impl Client {
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<Health, ClientError> {
         let url = self.address.health();
-        let answer = self.send(Repeat::Probe, Pass::Unhealthy, || self.http.get(&url)).await?;
-        let document: Value = answer.json()?;
+        let response = self
+            .send(RetrySafety::Probe, AcceptedStatus::Unhealthy, || self.http.get(&url))
+            .await?;
+        let document: Value = response.json()?;
         if document.get("status").is_none_or(|status| !status.is_string()) {
             return Err(ClientError::BadAnswer("the health document has no status".into()));
         }
-        Ok(Health { healthy: answer.status == 200, document })
+        Ok(Health { healthy: response.status == 200, document })
     }
 }

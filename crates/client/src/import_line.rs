@@ -7,7 +7,7 @@ use std::{borrow::Cow, str};
 use kvstore_types::{Key, Timestamp, Ttl, Value, WireEntry, limits::TTL_SECONDS_MAX};
 use serde_json::value::RawValue;
 
-use crate::entry::bytes_of;
+use crate::entry::decode_value;
 
 /// A line is not an item.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -34,11 +34,11 @@ pub struct ImportLine<'a> {
     pub expires_earlier: bool,
     /// Whether members of a later version were passed over. Only a line with `revision`, as a server writes it, may have any.
     pub has_later_members: bool,
-    form: Form<'a>,
+    contents: LineContents<'a>,
 }
 
 #[derive(Debug, Clone)]
-enum Form<'a> {
+enum LineContents<'a> {
     Put {
         key: &'a RawValue,
         value: &'a RawValue,
@@ -56,15 +56,15 @@ impl<'a> ImportLine<'a> {
     /// Says what is wrong with it.
     pub fn parse(line: &'a [u8], lines: Lines) -> Result<Self, ImportLineError> {
         let text = str::from_utf8(line).map_err(|error| {
-            fault(format!("it is not UTF-8 from byte {} on", error.valid_up_to() + 1))
+            line_error(format!("it is not UTF-8 from byte {} on", error.valid_up_to() + 1))
         })?;
         if text.trim_start().starts_with('[') {
-            return Err(fault(
+            return Err(line_error(
                 "it is not an item but an array, which is taken where it is all of the input"
                     .into(),
             ));
         }
-        let no_item = |reason: String| fault(format!("it is not an item: {reason}"));
+        let invalid_item = |reason: String| line_error(format!("it is not an item: {reason}"));
         let (mut ttl, mut unknown) = (None, None);
         let parsed = WireEntry::parse(text, |name, raw| {
             match name {
@@ -74,35 +74,37 @@ impl<'a> ImportLine<'a> {
             }
             Ok(())
         });
-        let (parsed, ttl) =
-            (parsed.map_err(|error| no_item(said(&error)))?, ttl.filter(|raw| raw.get() != "null"));
+        let (parsed, ttl) = (
+            parsed.map_err(|error| invalid_item(describe_json_error(&error)))?,
+            ttl.filter(|raw| raw.get() != "null"),
+        );
         let has_later_members = unknown.is_some();
         if let Some(name) = unknown.filter(|_| parsed.revision.is_none()) {
-            return Err(no_item(format!(
+            return Err(invalid_item(format!(
                 "unknown field `{name}`, expected one of `{}`, `ttl`",
                 WireEntry::NAMES.join("`, `")
             )));
         }
-        let raw_key = parsed.key.ok_or_else(|| no_item("missing field `key`".into()))?;
-        let value = parsed.value.ok_or_else(|| no_item("missing field `value`".into()))?;
+        let raw_key = parsed.key.ok_or_else(|| invalid_item("missing field `key`".into()))?;
+        let value = parsed.value.ok_or_else(|| invalid_item("missing field `value`".into()))?;
         let name: Cow<'_, str> =
-            string(raw_key).map_err(|reason| fault(format!("the key: {reason}")))?;
-        let key = Key::new(&name).map_err(|error| fault(error.to_string()))?;
+            string(raw_key).map_err(|reason| line_error(format!("the key: {reason}")))?;
+        let key = Key::new(&name).map_err(|error| line_error(error.to_string()))?;
         let encoding = parsed
             .encoding
             .map(string)
             .transpose()
-            .map_err(|reason| fault(format!("encoding: {reason}")))?;
+            .map_err(|reason| line_error(format!("encoding: {reason}")))?;
         check_value(value, encoding.as_deref())
-            .map_err(|reason| fault(format!("the value: {reason}")))?;
+            .map_err(|reason| line_error(format!("the value: {reason}")))?;
         let expires_at = parsed.expires_at.map(|raw| time("expires_at", raw)).transpose()?;
         match lines {
             Lines::Puts(now) => {
-                let mut seconds = ttl.map(|raw| whole("ttl", raw)).transpose()?;
+                let mut seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
                 let has_expired = expires_at.is_some_and(|at| at <= now);
                 if let Some(at) = expires_at.filter(|_| !has_expired) {
                     if seconds.is_some() {
-                        return Err(fault("it has both ttl and expires_at; give one".into()));
+                        return Err(line_error("it has both ttl and expires_at; give one".into()));
                     }
                     seconds = Some(at.as_micros().abs_diff(now.as_micros()).div_ceil(1_000_000));
                 }
@@ -110,14 +112,14 @@ impl<'a> ImportLine<'a> {
                 let ttl = seconds
                     .map(|seconds| Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX)))
                     .transpose();
-                let ttl = ttl.map_err(|error| fault(error.to_string()))?;
+                let ttl = ttl.map_err(|error| line_error(error.to_string()))?;
                 let is_base64 = parsed.encoding.is_some();
                 Ok(Self {
                     key,
                     has_expired,
                     expires_earlier,
                     has_later_members,
-                    form: Form::Put {
+                    contents: LineContents::Put {
                         key: raw_key,
                         value,
                         is_base64,
@@ -127,7 +129,7 @@ impl<'a> ImportLine<'a> {
                 })
             }
             Lines::Entries if ttl.is_some() => {
-                Err(fault("it has ttl; an entry that is restored has expires_at".into()))
+                Err(line_error("it has ttl; an entry that is restored has expires_at".into()))
             }
             Lines::Entries => {
                 check_metadata(&parsed)?;
@@ -136,7 +138,7 @@ impl<'a> ImportLine<'a> {
                     has_expired: false,
                     expires_earlier: false,
                     has_later_members,
-                    form: Form::Entry(parsed),
+                    contents: LineContents::Entry(parsed),
                 })
             }
         }
@@ -144,8 +146,8 @@ impl<'a> ImportLine<'a> {
 
     /// Appends the item in its wire form.
     pub fn write_to(&self, out: &mut Vec<u8>) {
-        match &self.form {
-            Form::Entry(entry) => {
+        match &self.contents {
+            LineContents::Entry(entry) => {
                 for (at, (name, text)) in entry.members().enumerate() {
                     for part in [if at == 0 { "{\"" } else { ",\"" }, name, "\":", text.get()] {
                         out.extend_from_slice(part.as_bytes());
@@ -153,7 +155,7 @@ impl<'a> ImportLine<'a> {
                 }
                 out.push(b'}');
             }
-            Form::Put { key, value, is_base64, content_type, ttl } => {
+            LineContents::Put { key, value, is_base64, content_type, ttl } => {
                 out.extend_from_slice(b"{\"key\":");
                 out.extend_from_slice(key.get().as_bytes());
                 out.extend_from_slice(b",\"value\":");
@@ -177,12 +179,12 @@ impl<'a> ImportLine<'a> {
 
 fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
     let missing =
-        |name: &str| fault(format!("it has no {name}: was it exported with --with-metadata?"));
+        |name: &str| line_error(format!("it has no {name}: was it exported with --with-metadata?"));
     for (name, raw) in [("version", entry.version), ("revision", entry.revision)] {
         let text = raw.ok_or_else(|| missing(name))?.get();
         // The server takes it as it stands.
         text.parse::<u64>()
-            .map_err(|_| fault(format!("{name} must be a whole number; got {text}")))?;
+            .map_err(|_| line_error(format!("{name} must be a whole number; got {text}")))?;
     }
     for (name, raw) in [("created_at", entry.created_at), ("updated_at", entry.updated_at)] {
         time(name, raw.ok_or_else(|| missing(name))?)?;
@@ -212,11 +214,11 @@ fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
         };
     }
     let text = string(value)?;
-    if encoding.is_some() { bytes_of(text.into_owned(), encoding).map(drop) } else { Ok(()) }
+    if encoding.is_some() { decode_value(text.into_owned(), encoding).map(drop) } else { Ok(()) }
 }
 
 /// A whole number in any form that spreadsheets give it: `3600`, `3600.0`, `"3600"`.
-fn whole(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
+fn parse_integer(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
     /// From here on such numbers have gaps.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let text = raw.get().trim_matches('"').trim();
@@ -225,11 +227,11 @@ fn whole(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
         .ok()
         .filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
     let found = text.parse().ok().or_else(|| number.map(|number| number as u64));
-    found.ok_or_else(|| fault(format!("{name} must be a whole number; got {}", raw.get())))
+    found.ok_or_else(|| line_error(format!("{name} must be a whole number; got {}", raw.get())))
 }
 
 /// What a parser says, without the names that types have in this program, and without the line: each item is one.
-fn said(error: &serde_json::Error) -> String {
+fn describe_json_error(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let text = text.split(" at line ").next().unwrap_or_default();
     if text.contains("expected a JSON object") {
@@ -243,14 +245,14 @@ fn said(error: &serde_json::Error) -> String {
 }
 
 fn time(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineError> {
-    let text = string(raw).map_err(|reason| fault(format!("{name}: {reason}")))?;
+    let text = string(raw).map_err(|reason| line_error(format!("{name}: {reason}")))?;
     let parsed: jiff::Timestamp = text
         .parse()
-        .map_err(|_| fault(format!("{name} is no time like 2026-11-22T21:00:00.000000Z")))?;
+        .map_err(|_| line_error(format!("{name} is no time like 2026-11-22T21:00:00.000000Z")))?;
     Ok(Timestamp::from_micros(parsed.as_microsecond()))
 }
 
-const fn fault(reason: String) -> ImportLineError {
+const fn line_error(reason: String) -> ImportLineError {
     ImportLineError(reason)
 }
 
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_becomes_an_item_with_its_own_spelling_of_the_value() {
+    fn line_is_converted_without_reencoding_its_value() {
         let plain = r#"{"key":"k","value":"/w==","encoding":"base64","ttl":60}"#;
         assert_eq!(item(plain).as_deref(), Ok(plain));
         let listed = r#" {"version":1, "key":"k\u00e9", "value":"a\nb", "revision":2,"created_at":"x","updated_at":"y"}"#;
@@ -283,14 +285,16 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_becomes_a_time_to_live() {
+    fn expiry_time_is_converted_to_a_ttl() {
         let expiring = |at: &str| format!(r#"{{"key":"k","value":"v","expires_at":"{at}"}}"#);
         assert_eq!(
             item(&expiring("2026-11-22T21:01:00.000001Z")).as_deref(),
             Ok(r#"{"key":"k","value":"v","ttl":61}"#)
         );
-        let gone = expiring("2026-11-22T21:00:00Z");
-        assert!(ImportLine::parse(gone.as_bytes(), Lines::Puts(NOW)).expect("an item").has_expired);
+        let expired = expiring("2026-11-22T21:00:00Z");
+        assert!(
+            ImportLine::parse(expired.as_bytes(), Lines::Puts(NOW)).expect("an item").has_expired
+        );
         let (late, longest) =
             (expiring("2126-11-22T21:00:00Z"), r#"{"key":"k","value":"v","ttl":315360000}"#);
         assert_eq!(item(&late).as_deref(), Ok(longest), "more than the longest");
@@ -306,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_is_taken_as_spreadsheets_write_it() {
+    fn ttl_accepts_spreadsheet_number_formats() {
         for (written, seconds) in [
             ("3600", 3600),
             ("3600.0", 3600),
@@ -315,34 +319,36 @@ mod tests {
             ("3.6e3", 3600),
             ("1e99", 0),
         ] {
-            let taken = item(&format!(r#"{{"key":"k","value":"v","ttl":{written}}}"#));
+            let parsed = item(&format!(r#"{{"key":"k","value":"v","ttl":{written}}}"#));
             let expected = format!(r#"{{"key":"k","value":"v","ttl":{seconds}}}"#);
-            assert_eq!(taken.ok(), Some(expected).filter(|_| seconds > 0), "{written}");
+            assert_eq!(parsed.ok(), Some(expected).filter(|_| seconds > 0), "{written}");
         }
     }
 
     #[test]
-    fn an_entry_is_restored_as_it_stands_or_not_at_all() {
-        let whole = r#"{"key":"k","value":"v","version":1,"revision":2,"created_at":"2026-11-22T21:00:00.000000Z","updated_at":"2026-11-22T21:00:00.000001Z"}"#;
+    fn entry_is_restored_unchanged_or_rejected() {
+        let complete = r#"{"key":"k","value":"v","version":1,"revision":2,"created_at":"2026-11-22T21:00:00.000000Z","updated_at":"2026-11-22T21:00:00.000001Z"}"#;
         let mut out = Vec::new();
-        ImportLine::parse(whole.as_bytes(), Lines::Entries).expect("an entry").write_to(&mut out);
-        assert_eq!(out, whole.as_bytes());
-        for (part, instead) in [
+        ImportLine::parse(complete.as_bytes(), Lines::Entries)
+            .expect("an entry")
+            .write_to(&mut out);
+        assert_eq!(out, complete.as_bytes());
+        for (part, replacement) in [
             ("\"version\":1,", ""),
             ("\"revision\":2,", ""),
             ("created_at", "createdat"),
             ("2026-11-22T21:00:00.000001Z", "y"),
         ] {
-            let damaged = whole.replace(part, instead);
+            let invalid = complete.replace(part, replacement);
             assert!(
-                ImportLine::parse(damaged.as_bytes(), Lines::Entries).is_err(),
-                "{damaged} was taken"
+                ImportLine::parse(invalid.as_bytes(), Lines::Entries).is_err(),
+                "{invalid} was taken"
             );
         }
     }
 
     #[test]
-    fn members_of_a_later_version_are_passed_over_in_lines_with_a_revision_alone() {
+    fn unknown_fields_are_ignored_only_in_lines_with_a_revision() {
         let today = r#"{"key":"k","value":null,"version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z"}"#;
         let tomorrow = today.replace(r#""version""#, r#""owner":{"revision":[1]},"version""#);
         for (lines, expected) in
@@ -358,16 +364,16 @@ mod tests {
                 );
             }
         }
-        for instead in ["", r#""revision":null,"#] {
-            let error = item(&tomorrow.replace(r#""revision":2,"#, instead))
+        for replacement in ["", r#""revision":null,"#] {
+            let error = item(&tomorrow.replace(r#""revision":2,"#, replacement))
                 .expect_err("a line without a revision");
             assert!(error.to_string().contains("unknown field `owner`"), "{error}");
         }
     }
 
     #[test]
-    fn what_is_no_item_says_why() {
-        for (line, why) in [
+    fn invalid_line_is_rejected_with_a_reason() {
+        for (line, reason) in [
             ("", "EOF"),
             ("{}", "key"),
             ("[]", "item"),
@@ -389,7 +395,7 @@ mod tests {
             (r#"{"key":"k","value":"v","ttl":1,"expires_at":"2026-11-22T21:01:00Z"}"#, "both"),
         ] {
             let error = item(line).expect_err(line).to_string();
-            assert!(error.contains(why), "{line} said {error}");
+            assert!(error.contains(reason), "{line} said {error}");
         }
         let error = ImportLine::parse(b"{\"key\":\"k\",\"value\":\"\xff\"}", Lines::Puts(NOW))
             .expect_err("bad bytes")

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::{
     Client, ClientError,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// A node of a cluster.
@@ -64,7 +64,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
         let url = self.address.members("");
-        self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()
+        self.send(RetrySafety::Read, AcceptedStatus::Success, || self.http.get(&url)).await?.json()
     }
 
     /// Hands the lead to a node.
@@ -73,7 +73,11 @@ impl Client {
     /// See [`ClientError`].
     pub async fn move_lead(&self, id: &str) -> Result<(), ClientError> {
         let (url, body) = (self.address.leader(), serde_json::json!({ "id": id }));
-        self.send(Repeat::Never, Pass::Success, || self.http.post(&url).json(&body)).await.map(drop)
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
+            self.http.post(&url).json(&body)
+        })
+        .await
+        .map(drop)
     }
 
     /// Takes an empty node into the cluster, in place of a lost one where that is named. It takes as long as copying the data does. Of a member
@@ -87,9 +91,11 @@ impl Client {
             None => serde_json::json!({ "url": url }),
         };
         let members = self.address.members("");
-        self.send(Repeat::Never, Pass::Success, || self.http.post(&members).json(&body))
-            .await
-            .map(drop)
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
+            self.http.post(&members).json(&body)
+        })
+        .await
+        .map(drop)
     }
 
     /// Lets a node of the cluster go.
@@ -98,6 +104,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn remove_member(&self, id: &str) -> Result<(), ClientError> {
         let url = self.address.members(id);
-        self.send(Repeat::Never, Pass::Success, || self.http.delete(&url)).await.map(drop)
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || self.http.delete(&url))
+            .await
+            .map(drop)
     }
 }

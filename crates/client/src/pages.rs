@@ -5,8 +5,8 @@ use serde::Deserialize;
 
 use crate::{
     Client, ClientError, Entry,
-    entry::AnsweredEntry,
-    send::{Pass, Repeat},
+    entry::ResponseEntry,
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// Which keys, and how.
@@ -36,18 +36,18 @@ pub struct Pages {
     pub(crate) client: Client,
     query: Vec<(&'static str, String)>,
     limit: Option<usize>,
-    pub(crate) next: Next,
+    pub(crate) next: NextPage,
 }
 
 /// Where the next page begins.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum NextPage {
     First,
     After(String),
     End,
 }
 
-impl Next {
+impl NextPage {
     pub(crate) fn after(has_more: bool, cursor: Option<String>) -> Result<Self, ClientError> {
         match (has_more, cursor) {
             (false, None) => Ok(Self::End),
@@ -62,7 +62,7 @@ impl Next {
 #[derive(Deserialize)]
 struct WirePage {
     count: usize,
-    results: Vec<AnsweredEntry>,
+    results: Vec<ResponseEntry>,
     has_more: bool,
     next_cursor: Option<String>,
 }
@@ -71,8 +71,10 @@ impl Client {
     /// The pages of a range. Nothing is sent until the first is asked for.
     #[must_use]
     pub fn pages(&self, query: &PageQuery) -> Pages {
-        let next =
-            query.after.as_ref().map_or(Next::First, |after| Next::After(after.as_str().into()));
+        let next = query
+            .after
+            .as_ref()
+            .map_or(NextPage::First, |after| NextPage::After(after.as_str().into()));
         Pages { client: self.clone(), query: query.to_pairs(), limit: query.page_entries_max, next }
     }
 }
@@ -84,9 +86,11 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let answer =
-            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
-        let page: WirePage = answer.json()?;
+        let response = self
+            .client
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
+            .await?;
+        let page: WirePage = response.json()?;
         if page.count != page.results.len() {
             return Err(ClientError::BadAnswer(format!(
                 "a page says count {} and holds {}",
@@ -94,7 +98,7 @@ impl Pages {
                 page.results.len()
             )));
         }
-        self.next = Next::after(page.has_more, page.next_cursor)?;
+        self.next = NextPage::after(page.has_more, page.next_cursor)?;
         Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))
     }
 
@@ -107,9 +111,9 @@ impl Pages {
         let mut query = self.query.clone();
         query.extend(self.limit.map(|limit| ("limit", limit.to_string())));
         match &self.next {
-            Next::End => return None,
-            Next::First => {}
-            Next::After(cursor) => query.push(("cursor", cursor.clone())),
+            NextPage::End => return None,
+            NextPage::First => {}
+            NextPage::After(cursor) => query.push(("cursor", cursor.clone())),
         }
         Some(self.client.address.range(&query))
     }

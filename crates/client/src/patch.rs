@@ -4,9 +4,9 @@ use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key, Ttl};
 
 use crate::{
     Client, ClientError, Entry,
-    entry::AnsweredEntry,
+    entry::ResponseEntry,
     put::with_conditions,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// What goes with a patch.
@@ -41,21 +41,22 @@ impl Client {
         expiry: Expiry,
         options: &PatchOptions,
     ) -> Result<PatchAnswer, ClientError> {
-        let (url, body) = (self.address.key(key, &[]), body_of(edit, expiry));
+        let (url, body) = (self.address.key(key, &[]), patch_body(edit, expiry));
         let build = || {
             let request =
                 self.http.patch(&url).header("content-type", "application/json").body(body.clone());
             with_conditions(request, options.condition, options.idempotency.as_ref())
         };
-        let answer =
-            self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
-        answer.check_key(key)?;
-        let AnsweredEntry(entry) = answer.json()?;
-        Ok(PatchAnswer { entry, created: answer.status == 201, replayed: answer.replayed() })
+        let response = self
+            .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::Success, build)
+            .await?;
+        response.check_key(key)?;
+        let ResponseEntry(entry) = response.json()?;
+        Ok(PatchAnswer { entry, created: response.status == 201, replayed: response.replayed() })
     }
 }
 
-fn body_of(edit: &Edit, expiry: Expiry) -> String {
+fn patch_body(edit: &Edit, expiry: Expiry) -> String {
     let edit = match edit {
         Edit::Keep => None,
         Edit::Increment(by) => Some(format!("\"increment\":{by}")),
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_patch_says_what_changes_and_nothing_else() {
+    fn patch_body_contains_only_the_requested_changes() {
         let ttl = Ttl::from_seconds(60).expect("a minute");
         for (edit, expiry, expected) in [
             (Edit::Increment(-2), Expiry::Keep, r#"{"increment":-2}"#),
@@ -95,7 +96,7 @@ mod tests {
             ),
             (Edit::Keep, Expiry::Set(None), r#"{"ttl":null}"#),
         ] {
-            assert_eq!(body_of(&edit, expiry), expected);
+            assert_eq!(patch_body(&edit, expiry), expected);
         }
     }
 }

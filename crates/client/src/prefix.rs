@@ -4,8 +4,8 @@ use serde::Deserialize;
 
 use crate::{
     Client, ClientError,
-    pages::Next,
-    send::{Pass, Repeat},
+    pages::NextPage,
+    send::{AcceptedStatus, RetrySafety},
 };
 
 #[derive(Deserialize)]
@@ -21,14 +21,14 @@ struct WireCount {
 pub struct Prefix {
     client: Client,
     text: String,
-    next: Next,
+    next: NextPage,
 }
 
 impl Client {
     /// The keys that begin with this text. Nothing is asked for yet.
     #[must_use]
     pub fn prefix(&self, text: &str) -> Prefix {
-        Prefix { client: self.clone(), text: text.to_owned(), next: Next::First }
+        Prefix { client: self.clone(), text: text.to_owned(), next: NextPage::First }
     }
 }
 
@@ -39,9 +39,11 @@ impl Prefix {
     /// See [`ClientError`].
     pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
         let Some(url) = self.url(&[("count_only", "true".to_owned())]) else { return Ok(None) };
-        let answer =
-            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
-        self.take(answer.json()?)
+        let response = self
+            .client
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
+            .await?;
+        self.advance(response.json()?)
     }
 
     /// Deletes the next keys, all or none of them, and says how many there were. `None` at the end.
@@ -50,26 +52,28 @@ impl Prefix {
     /// See [`ClientError`]. After one it can be asked for again: what is gone is gone.
     pub async fn delete_next(&mut self) -> Result<Option<u64>, ClientError> {
         let Some(url) = self.url(&[]) else { return Ok(None) };
-        let answer = self
+        let response = self
             .client
-            .send(Repeat::Never, Pass::Success, || self.client.http.delete(&url))
+            .send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
+                self.client.http.delete(&url)
+            })
             .await?;
-        self.take(answer.json()?)
+        self.advance(response.json()?)
     }
 
     fn url(&self, more: &[(&str, String)]) -> Option<String> {
         let mut query = vec![("prefix", self.text.clone())];
         query.extend(more.iter().cloned());
         match &self.next {
-            Next::First => {}
-            Next::After(cursor) => query.push(("cursor", cursor.clone())),
-            Next::End => return None,
+            NextPage::First => {}
+            NextPage::After(cursor) => query.push(("cursor", cursor.clone())),
+            NextPage::End => return None,
         }
         Some(self.client.address.range(&query))
     }
 
-    fn take(&mut self, answer: WireCount) -> Result<Option<u64>, ClientError> {
-        self.next = Next::after(answer.has_more, answer.next_cursor)?;
-        Ok(Some(answer.count))
+    fn advance(&mut self, response: WireCount) -> Result<Option<u64>, ClientError> {
+        self.next = NextPage::after(response.has_more, response.next_cursor)?;
+        Ok(Some(response.count))
     }
 }

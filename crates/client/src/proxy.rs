@@ -32,10 +32,13 @@ impl HttpsProxy {
     }
 
     /// Whether a host is reached without the proxy.
-    pub(crate) fn passes_over(&self, host: Option<Host<String>>) -> bool {
+    pub(crate) fn is_bypassed_for(&self, host: Option<Host<String>>) -> bool {
         host.is_some_and(|host| {
             is_loopback(&host)
-                || self.except.iter().any(|except| except == "*" || is_of(&host, except))
+                || self
+                    .except
+                    .iter()
+                    .any(|except| except == "*" || matches_exception(&host, except))
         })
     }
 
@@ -53,14 +56,14 @@ impl HttpsProxy {
 
 fn is_loopback(host: &Host<String>) -> bool {
     match host {
-        Host::Domain(_) => is_of(host, "localhost"),
+        Host::Domain(_) => matches_exception(host, "localhost"),
         Host::Ipv4(address) => address.is_loopback() || address.is_unspecified(),
         Host::Ipv6(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
     }
 }
 
 /// Whether a host is the one that an exception names, is below it, or is in its network.
-fn is_of(host: &Host<String>, except: &str) -> bool {
+fn matches_exception(host: &Host<String>, except: &str) -> bool {
     let address: IpAddr = match host {
         Host::Domain(name) => {
             let (name, except) = (name.trim_end_matches('.'), except.trim_matches('.'));
@@ -74,14 +77,14 @@ fn is_of(host: &Host<String>, except: &str) -> bool {
     let (network, bits) =
         except.split_once('/').map_or((except, None), |(network, bits)| (network, Some(bits)));
     let Ok(network) = network.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
-    let ((address, width), (network, other)) = (number(address), number(network));
+    let ((address, width), (network, other)) = (address_bits(address), address_bits(network));
     let bits = bits.map_or(Some(width), |bits| bits.parse().ok().filter(|bits| *bits <= width));
     width == other
         && bits.is_some_and(|bits| (address ^ network).checked_shr(width - bits).unwrap_or(0) == 0)
 }
 
 /// An address as a number, and how many bits it has.
-fn number(address: IpAddr) -> (u128, u32) {
+fn address_bits(address: IpAddr) -> (u128, u32) {
     match address {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
         IpAddr::V6(address) => (address.to_bits(), 128),
@@ -92,12 +95,13 @@ fn number(address: IpAddr) -> (u128, u32) {
 mod tests {
     use super::*;
 
-    fn passes_over(except: &str, host: &str) -> bool {
-        HttpsProxy::new("proxy:3128", except).passes_over(Some(Host::parse(host).expect("a host")))
+    fn is_bypassed_for(except: &str, host: &str) -> bool {
+        HttpsProxy::new("proxy:3128", except)
+            .is_bypassed_for(Some(Host::parse(host).expect("a host")))
     }
 
     #[test]
-    fn exceptions_are_names_with_those_below_them_addresses_and_networks() {
+    fn exceptions_match_domains_subdomains_addresses_and_networks() {
         for (except, host) in [
             ("*", "any.example"),
             ("example.org", "example.org"),
@@ -113,7 +117,7 @@ mod tests {
             ("", "[::1]"),
             ("fd00::/8", "[fd12::1]"),
         ] {
-            assert!(passes_over(except, host), "{except:?} does not except {host}");
+            assert!(is_bypassed_for(except, host), "{except:?} does not except {host}");
         }
         for (except, host) in [
             ("", "localhost.example"),
@@ -124,12 +128,12 @@ mod tests {
             ("127.0.0.1", "notlocalhost"),
             ("::/0", "10.1.2.3"),
         ] {
-            assert!(!passes_over(except, host), "{except:?} excepts {host}");
+            assert!(!is_bypassed_for(except, host), "{except:?} excepts {host}");
         }
     }
 
     #[test]
-    fn a_proxy_is_shown_without_its_password() {
+    fn proxy_address_omits_the_password() {
         let shown = |url| HttpsProxy::new(url, "").resolve().map(|(_, address)| address);
         assert_eq!(
             shown("http://ann:secret@proxy.example:3128").as_deref(),

@@ -6,8 +6,8 @@ use reqwest::RequestBuilder;
 
 use crate::{
     Client, ClientError, Entry,
-    entry::AnsweredEntry,
-    send::{Pass, Repeat},
+    entry::ResponseEntry,
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// What goes with a put.
@@ -63,11 +63,12 @@ impl Client {
                 self.http.put(&url).header("content-type", media_type).body(value.clone());
             with_conditions(request, options.condition, options.idempotency.as_ref())
         };
-        let answer =
-            self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
-        answer.check_key(key)?;
-        let AnsweredEntry(entry) = answer.json()?;
-        Ok(PutAnswer { entry, created: answer.status == 201, replayed: answer.replayed() })
+        let response = self
+            .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::Success, build)
+            .await?;
+        response.check_key(key)?;
+        let ResponseEntry(entry) = response.json()?;
+        Ok(PutAnswer { entry, created: response.status == 201, replayed: response.replayed() })
     }
 }
 

@@ -9,9 +9,9 @@ use serde_json::value::RawValue;
 
 use crate::{
     ClientError, Pages,
-    entry::among_lines,
-    pages::Next,
-    send::{Pass, Repeat},
+    entry::ndjson_value,
+    pages::NextPage,
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// A page as it came. Where it ends is known before its entries are looked at, so that the next one can be asked for meanwhile.
@@ -62,7 +62,7 @@ struct WireTail<'a> {
     next_cursor: Option<Cow<'a, str>>,
 }
 
-fn key_of(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
+fn parse_key(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
     let Text(name) = parse(entry.key.map_or("null", RawValue::get))?;
     Key::new(&name).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
@@ -75,24 +75,28 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_raw(&mut self) -> Result<Option<RawPage>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let answer =
-            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
-        let text = utf8(&answer.body)?;
+        let response = self
+            .client
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
+            .await?;
+        let text = utf8(&response.body)?;
         // The members after the entries are found from the end: a quote inside a string is escaped, so this text is a member's name.
         let tail = text
             .rfind("\"has_more\":")
             .and_then(|at| text.get(at..))
             .map(|rest| format!("{{{rest}"));
         let next = match tail.as_deref().map(serde_json::from_str::<WireTail<'_>>) {
-            Some(Ok(tail)) => Next::after(tail.has_more, tail.next_cursor.map(Cow::into_owned))?,
+            Some(Ok(tail)) => {
+                NextPage::after(tail.has_more, tail.next_cursor.map(Cow::into_owned))?
+            }
             _ => {
                 let page: WirePage<'_, IgnoredAny> = parse(text)?;
-                Next::after(page.has_more, page.next_cursor.map(Cow::into_owned))?
+                NextPage::after(page.has_more, page.next_cursor.map(Cow::into_owned))?
             }
         };
-        let has_more = !matches!(next, Next::End);
+        let has_more = !matches!(next, NextPage::End);
         self.next = next;
-        Ok(Some(RawPage { body: answer.body, has_more }))
+        Ok(Some(RawPage { body: response.body, has_more }))
     }
 }
 
@@ -176,11 +180,13 @@ impl<'a> PageEntry<'a> {
         } else {
             None
         };
-        let Some((before, value, after)) = value.and_then(|value| around(self.json, value)) else {
+        let Some((before, value, after)) =
+            value.and_then(|value| split_around_value(self.json, value))
+        else {
             return out.extend_from_slice(self.json.as_bytes());
         };
         out.extend_from_slice(before.as_bytes());
-        out.extend_from_slice(among_lines(value).as_bytes());
+        out.extend_from_slice(ndjson_value(value).as_bytes());
         out.extend_from_slice(after.as_bytes());
     }
 
@@ -189,7 +195,7 @@ impl<'a> PageEntry<'a> {
     /// # Errors
     /// It is not an entry.
     pub fn key(&self) -> Result<Key, ClientError> {
-        key_of(&parse(self.json)?)
+        parse_key(&parse(self.json)?)
     }
 }
 
@@ -218,7 +224,7 @@ impl PageValue<'_> {
     /// # Errors
     /// It is none.
     pub fn key(&self) -> Result<Key, ClientError> {
-        key_of(self.entry)
+        parse_key(self.entry)
     }
 
     /// Appends it as an object.
@@ -228,8 +234,9 @@ impl PageValue<'_> {
         out.extend_from_slice(key.map_or("null", RawValue::get).as_bytes());
         if let Some(value) = value {
             out.extend_from_slice(b",\"value\":");
-            let value = around(self.page, value).map_or(value.get(), |(_, value, _)| value);
-            out.extend_from_slice(among_lines(value).as_bytes());
+            let value =
+                split_around_value(self.page, value).map_or(value.get(), |(_, value, _)| value);
+            out.extend_from_slice(ndjson_value(value).as_bytes());
         }
         for (name, raw) in [
             (&b",\"encoding\":"[..], encoding),
@@ -247,7 +254,7 @@ impl PageValue<'_> {
 
 /// What stands before a value, the value, and what comes after it. The white space around a document is a part of it, and the server
 /// writes none of its own.
-fn around<'a>(json: &'a str, value: &RawValue) -> Option<(&'a str, &'a str, &'a str)> {
+fn split_around_value<'a>(json: &'a str, value: &RawValue) -> Option<(&'a str, &'a str, &'a str)> {
     let from = value.get().as_ptr().addr().checked_sub(json.as_ptr().addr())?;
     let before = json.get(..from)?.trim_ascii_end();
     let after = json.get(from + value.get().len()..)?.trim_ascii_start();

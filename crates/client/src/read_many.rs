@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Client, ClientError, Entry,
-    entry::AnsweredEntry,
-    send::{Pass, Repeat},
+    entry::ResponseEntry,
+    send::{AcceptedStatus, RetrySafety},
 };
 
 #[derive(Serialize)]
@@ -16,7 +16,7 @@ struct WireKeys<'a> {
 
 #[derive(Deserialize)]
 struct WireResults {
-    results: Vec<Option<AnsweredEntry>>,
+    results: Vec<Option<ResponseEntry>>,
 }
 
 impl Client {
@@ -27,9 +27,10 @@ impl Client {
     pub async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Entry>>, ClientError> {
         let wire = WireKeys { keys: keys.iter().map(Key::as_str).collect() };
         let url = self.address.read();
-        let answer =
-            self.send(Repeat::Read, Pass::Success, || self.http.post(&url).json(&wire)).await?;
-        let WireResults { results } = answer.json()?;
+        let response = self
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.http.post(&url).json(&wire))
+            .await?;
+        let WireResults { results } = response.json()?;
         if results.len() != keys.len() {
             return Err(ClientError::BadAnswer(format!(
                 "{} keys were asked for, and {} are answered",

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::{
     Client, ClientError, EncodedItems,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// Entries were restored.
@@ -18,7 +18,7 @@ pub struct RestoreAnswer {
 }
 
 #[derive(Deserialize)]
-struct WireAnswer {
+struct WireRestoreResponse {
     count: usize,
     applied_revision: u64,
 }
@@ -39,14 +39,15 @@ impl Client {
         let url = self.address.restore();
         let build =
             || self.http.post(&url).header("content-type", "application/json").body(body.clone());
-        let answer = self.send(Repeat::Idempotent, Pass::Success, build).await.map_err(
-            |error| match error {
+        let response = self
+            .send(RetrySafety::Idempotent, AcceptedStatus::Success, build)
+            .await
+            .map_err(|error| match error {
                 // It is the store that has moved on, and no key: reading one again does not help.
                 ClientError::ConditionFailed { problem, .. } => ClientError::Refused { problem },
                 error => error,
-            },
-        )?;
-        let wire: WireAnswer = answer.json()?;
+            })?;
+        let wire: WireRestoreResponse = response.json()?;
         if wire.count != items.len() {
             return Err(ClientError::BadAnswer(format!(
                 "{} entries were sent, and {} are answered",

@@ -46,39 +46,39 @@ impl Backoff {
 
 /// Whether a request may be sent again after an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetrySafety {
     /// A probe: its failure is the answer.
     Probe,
     /// It changes nothing.
     Read,
     /// A write of which a second one would take effect too: never, unless the first was not applied.
-    Never,
+    NonIdempotent,
     /// It carries an idempotency key: a repeat gets the first answer.
     Idempotent,
 }
 
-impl Repeat {
+impl RetrySafety {
     pub(crate) const fn of(key: Option<&IdempotencyKey>) -> Self {
-        if key.is_some() { Self::Idempotent } else { Self::Never }
+        if key.is_some() { Self::Idempotent } else { Self::NonIdempotent }
     }
 }
 
 /// The attempts of one call.
 pub(crate) struct Attempts {
     retries: Retries,
-    repeat: Repeat,
-    began: Instant,
+    safety: RetrySafety,
+    started: Instant,
     timeout: Duration,
     counted: u32,
     backoff: Backoff,
 }
 
 impl Attempts {
-    pub(crate) fn new(retries: Retries, repeat: Repeat, timeout: Duration) -> Self {
+    pub(crate) fn new(retries: Retries, safety: RetrySafety, timeout: Duration) -> Self {
         Self {
             retries,
-            repeat,
-            began: Instant::now(),
+            safety,
+            started: Instant::now(),
             timeout,
             counted: 0,
             backoff: Backoff::default(),
@@ -86,16 +86,20 @@ impl Attempts {
     }
 
     /// The pause before the next attempt; `None` where there is none.
-    pub(crate) fn pause(&mut self, error: &ClientError, has_answered: bool) -> Option<Duration> {
-        let is_keyed = self.repeat == Repeat::Idempotent;
-        let is_safe = match self.repeat {
-            Repeat::Probe => false,
-            Repeat::Read | Repeat::Idempotent => true,
-            Repeat::Never => error.outcome() == WriteOutcome::NotApplied,
+    pub(crate) fn next_delay(
+        &mut self,
+        error: &ClientError,
+        has_responded: bool,
+    ) -> Option<Duration> {
+        let is_keyed = self.safety == RetrySafety::Idempotent;
+        let is_safe = match self.safety {
+            RetrySafety::Probe => false,
+            RetrySafety::Read | RetrySafety::Idempotent => true,
+            RetrySafety::NonIdempotent => error.outcome() == WriteOutcome::NotApplied,
         };
         let allowed = match self.retries {
             Retries::AtMost(count) => count,
-            Retries::UntilTimeout if has_answered => u32::MAX,
+            Retries::UntilTimeout if has_responded => u32::MAX,
             Retries::UntilTimeout if matches!(error, ClientError::Interrupted { .. }) => {
                 CLIENT_BRIEF_RETRIES_MAX
             }
@@ -106,11 +110,12 @@ impl Attempts {
         if !is_safe || !error.is_retryable() || allowed == 0 || self.counted > allowed {
             return None;
         }
-        let pause = self.backoff.after(error);
+        let next_delay = self.backoff.after(error);
         // A write with a key gets its few repeats even where the first attempt took all the time: they tell its outcome.
-        let is_owed = is_keyed
+        let has_grace_retry = is_keyed
             && self.counted <= CLIENT_BRIEF_RETRIES_MAX
             && matches!(error, ClientError::Interrupted { .. });
-        (is_owed || self.began.elapsed().saturating_add(pause) < self.timeout).then_some(pause)
+        (has_grace_retry || self.started.elapsed().saturating_add(next_delay) < self.timeout)
+            .then_some(next_delay)
     }
 }

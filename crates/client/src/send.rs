@@ -8,7 +8,7 @@ use kvstore_types::{Key, Revision, limits};
 use reqwest::{RequestBuilder, header::HeaderMap};
 use serde::de::DeserializeOwned;
 
-pub(crate) use crate::retries::Repeat;
+pub(crate) use crate::retries::RetrySafety;
 use crate::{
     Client, ClientError, Problem, WriteOutcome, address,
     limits::{CLIENT_PROBE_BYTES_MAX, CLIENT_RETRY_AFTER_SECONDS_MAX},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// An answer, read to its end.
-pub(crate) struct RawAnswer {
+pub(crate) struct BufferedResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
@@ -24,22 +24,22 @@ pub(crate) struct RawAnswer {
 
 /// What counts as an answer, beside success.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pass {
+pub(crate) enum AcceptedStatus {
     Success,
     /// A 404 that says that the key is absent. One that says anything else comes from a wrong path, or from another server.
-    Absent,
+    KeyNotFound,
     /// A 503 with a health document.
     Unhealthy,
     /// A 503 with the word of a probe.
     Unready,
 }
 
-impl Pass {
+impl AcceptedStatus {
     /// A probe's answer is a word, whoever gives it.
-    const fn answer_bytes_max(self) -> usize {
+    const fn body_bytes_max(self) -> usize {
         match self {
             Self::Unready => CLIENT_PROBE_BYTES_MAX,
-            Self::Success | Self::Absent | Self::Unhealthy => limits::CLIENT_ANSWER_BYTES_MAX,
+            Self::Success | Self::KeyNotFound | Self::Unhealthy => limits::CLIENT_ANSWER_BYTES_MAX,
         }
     }
 }
@@ -51,12 +51,12 @@ impl Client {
     /// Sends a request that `build` makes for each attempt, and sorts the answer.
     pub(crate) async fn send(
         &self,
-        repeat: Repeat,
-        pass: Pass,
+        safety: RetrySafety,
+        accepted: AcceptedStatus,
         build: impl Fn() -> RequestBuilder,
-    ) -> Result<RawAnswer, ClientError> {
-        self.with_repeats(repeat, || async {
-            self.read(self.begin(build()).await?, pass).await?.sort(pass)
+    ) -> Result<BufferedResponse, ClientError> {
+        self.send_with_retries(safety, || async {
+            self.read(self.send_once(build()).await?, accepted).await?.check_status(accepted)
         })
         .await
     }
@@ -67,33 +67,36 @@ impl Client {
         build: impl Fn() -> RequestBuilder,
     ) -> Result<reqwest::Response, ClientError> {
         let attempt = || async {
-            let response = self.begin(build()).await?;
+            let response = self.send_once(build()).await?;
             if response.status().is_success() {
                 return Ok(response);
             }
             let status = response.status().as_u16();
-            self.read(response, Pass::Success).await?.sort(Pass::Success)?;
+            self.read(response, AcceptedStatus::Success)
+                .await?
+                .check_status(AcceptedStatus::Success)?;
             Err(ClientError::BadAnswer(format!("status {status} where an archive should come")))
         };
-        self.with_repeats(Repeat::Read, attempt).await
+        self.send_with_retries(RetrySafety::Read, attempt).await
     }
 
-    async fn with_repeats<T, F>(
+    async fn send_with_retries<T, F>(
         &self,
-        repeat: Repeat,
+        safety: RetrySafety,
         attempt: impl Fn() -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let mut attempts = Attempts::new(self.retries, repeat, self.timeout);
+        let mut attempts = Attempts::new(self.retries, safety, self.timeout);
         let mut uncertain = None;
         loop {
             let error = match attempt().await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            let Some(pause) = attempts.pause(&error, self.has_answered.load(Ordering::Relaxed))
+            let Some(pause) =
+                attempts.next_delay(&error, self.has_responded.load(Ordering::Relaxed))
             else {
                 // That the last attempt was not applied says nothing of an earlier one that may have been.
                 let is_undecided =
@@ -102,40 +105,42 @@ impl Client {
                     .filter(|_| is_undecided && error.outcome() == WriteOutcome::NotApplied)
                     .unwrap_or(error));
             };
-            if repeat == Repeat::Idempotent && error.outcome() == WriteOutcome::Unknown {
+            if safety == RetrySafety::Idempotent && error.outcome() == WriteOutcome::Unknown {
                 uncertain = Some(error);
             }
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn begin(&self, request: RequestBuilder) -> Result<reqwest::Response, ClientError> {
-        let response = request.send().await.map_err(|error| self.transport(&error))?;
-        self.has_answered.store(true, Ordering::Relaxed);
+    async fn send_once(&self, request: RequestBuilder) -> Result<reqwest::Response, ClientError> {
+        let response = request.send().await.map_err(|error| self.transport_error(&error))?;
+        self.has_responded.store(true, Ordering::Relaxed);
         Ok(response)
     }
 
     async fn read(
         &self,
         mut response: reqwest::Response,
-        pass: Pass,
-    ) -> Result<RawAnswer, ClientError> {
+        accepted: AcceptedStatus,
+    ) -> Result<BufferedResponse, ClientError> {
         let status = response.status().as_u16();
         let headers = response.headers().clone();
         let mut body = BytesMut::with_capacity(
             response.content_length().map_or(0, |length| length.min(1 << 20) as usize),
         );
-        let limit = pass.answer_bytes_max();
-        while let Some(piece) = response.chunk().await.map_err(|error| self.transport(&error))? {
-            if body.len() + piece.len() > limit {
+        let limit = accepted.body_bytes_max();
+        while let Some(chunk) =
+            response.chunk().await.map_err(|error| self.transport_error(&error))?
+        {
+            if body.len() + chunk.len() > limit {
                 return Err(ClientError::BadAnswer(format!("it is longer than {limit} bytes")));
             }
-            body.extend_from_slice(&piece);
+            body.extend_from_slice(&chunk);
         }
-        Ok(RawAnswer { status, headers, body: body.freeze() })
+        Ok(BufferedResponse { status, headers, body: body.freeze() })
     }
 
-    pub(crate) fn transport(&self, error: &reqwest::Error) -> ClientError {
+    pub(crate) fn transport_error(&self, error: &reqwest::Error) -> ClientError {
         // The innermost cause is the one that says something ("Connection refused").
         let mut cause: &dyn std::error::Error = error;
         while let Some(inner) = cause.source() {
@@ -145,11 +150,15 @@ impl Client {
             if error.is_timeout() { "it took too long".to_owned() } else { cause.to_string() };
         let url = self.url().to_owned();
         if error.is_connect()
-            && let Some(fault) = kvstore_tls::fault(error)
+            && let Some(tls_error) = kvstore_tls::tls_error(error)
         {
             return ClientError::Untrusted {
                 url,
-                reason: kvstore_tls::told(fault, "the server", "--ca-file, or in KVSTORE_CA_FILE"),
+                reason: kvstore_tls::explain_error(
+                    tls_error,
+                    "the server",
+                    "--ca-file, or in KVSTORE_CA_FILE",
+                ),
             };
         }
         if error.is_connect() || error.is_builder() {
@@ -164,18 +173,29 @@ impl Client {
     }
 }
 
-impl RawAnswer {
-    fn sort(self, pass: Pass) -> Result<Self, ClientError> {
+impl BufferedResponse {
+    fn check_status(self, accepted: AcceptedStatus) -> Result<Self, ClientError> {
         let status = self.status;
         if (200..300).contains(&status) {
             return Ok(self);
         }
         match (status, self.problem()) {
-            (404, Some(problem)) if pass == Pass::Absent && problem.kind == KEY_NOT_FOUND => {
+            (404, Some(problem))
+                if accepted == AcceptedStatus::KeyNotFound && problem.kind == KEY_NOT_FOUND =>
+            {
                 Ok(self)
             }
-            (503, None) if pass == Pass::Unhealthy && self.is("application/json") => Ok(self),
-            (503, None) if pass == Pass::Unready && self.is("text/plain") => Ok(self),
+            (503, None)
+                if accepted == AcceptedStatus::Unhealthy
+                    && self.has_media_type("application/json") =>
+            {
+                Ok(self)
+            }
+            (503, None)
+                if accepted == AcceptedStatus::Unready && self.has_media_type("text/plain") =>
+            {
+                Ok(self)
+            }
             (412, Some(problem)) => Err(ClientError::ConditionFailed {
                 problem: problem.into(),
                 current: self.revision(),
@@ -197,7 +217,7 @@ impl RawAnswer {
                 })
             }
             // A port with TLS says so where it is asked without.
-            (400, None) if self.is("text/plain") => {
+            (400, None) if self.has_media_type("text/plain") => {
                 let detail = String::from_utf8_lossy(&self.body).trim().to_owned();
                 Err(ClientError::Refused {
                     problem: Problem { status, detail, ..Problem::default() }.into(),
@@ -248,7 +268,7 @@ impl RawAnswer {
             .filter(|problem| problem.status == self.status)
     }
 
-    fn is(&self, media_type: &str) -> bool {
+    fn has_media_type(&self, media_type: &str) -> bool {
         self.header("content-type").is_some_and(|kind| kind.starts_with(media_type))
     }
 
@@ -273,11 +293,11 @@ impl RawAnswer {
 
     /// Refuses an answer to a write of another key than was asked for: something on the way rewrote the path.
     pub(crate) fn check_key(&self, key: &Key) -> Result<(), ClientError> {
-        let named = self.header("kv-key").and_then(address::decode_key);
-        match named {
-            Some(named) if named == key.as_str() => Ok(()),
-            Some(named) => Err(ClientError::BadAnswer(format!(
-                "{key:?} was asked for, and the answer is about {named:?}"
+        let returned_key = self.header("kv-key").and_then(address::decode_key);
+        match returned_key {
+            Some(returned_key) if returned_key == key.as_str() => Ok(()),
+            Some(returned_key) => Err(ClientError::BadAnswer(format!(
+                "{key:?} was asked for, and the answer is about {returned_key:?}"
             ))),
             None => Err(ClientError::BadAnswer("it names no key (KV-Key)".into())),
         }

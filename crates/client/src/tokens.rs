@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Client, ClientError,
-    send::{Pass, Repeat},
+    send::{AcceptedStatus, RetrySafety},
 };
 
 /// A token to make.
@@ -82,8 +82,10 @@ impl Client {
     /// See [`ClientError`].
     pub async fn tokens(&self) -> Result<Vec<Token>, ClientError> {
         let url = self.address.tokens("");
-        let wire: WireTokens =
-            self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()?;
+        let wire: WireTokens = self
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.http.get(&url))
+            .await?
+            .json()?;
         Ok(wire.tokens)
     }
 
@@ -93,7 +95,11 @@ impl Client {
     /// See [`ClientError`].
     pub async fn create_token(&self, token: &NewToken) -> Result<Token, ClientError> {
         let url = self.address.tokens("");
-        self.send(Repeat::Never, Pass::Success, || self.http.post(&url).json(token)).await?.json()
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
+            self.http.post(&url).json(token)
+        })
+        .await?
+        .json()
     }
 
     /// Makes a token whose rights differ by prefix. The rights and prefixes of `token`, if it has any, are its first grant.
@@ -113,7 +119,11 @@ impl Client {
         let grants: Vec<_> = first.iter().chain(grants).collect();
         let body = serde_json::json!({ "name": name, "grants": grants, "ttl": ttl, "requests_per_second": requests_per_second });
         let url = self.address.tokens("");
-        self.send(Repeat::Never, Pass::Success, || self.http.post(&url).json(&body)).await?.json()
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
+            self.http.post(&url).json(&body)
+        })
+        .await?
+        .json()
     }
 
     /// The rights of this client's own token.
@@ -122,7 +132,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn access(&self) -> Result<Access, ClientError> {
         let url = self.address.access();
-        self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()
+        self.send(RetrySafety::Read, AcceptedStatus::Success, || self.http.get(&url)).await?.json()
     }
 
     /// Revokes a token.
@@ -131,6 +141,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn revoke_token(&self, name: &str) -> Result<(), ClientError> {
         let url = self.address.tokens(name);
-        self.send(Repeat::Never, Pass::Success, || self.http.delete(&url)).await.map(drop)
+        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || self.http.delete(&url))
+            .await
+            .map(drop)
     }
 }

@@ -21,11 +21,11 @@ const TOLERANCE: i64 = 5_000_000;
 pub(crate) struct ClusterClock {
     /// The machine's clock, whose monotonic count carries the corrections.
     pub(crate) machine: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<ClusterClockState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ClusterClockState {
     /// `None` until the first correction. Before it, the count is only this machine's time.
     corrected_at: Option<Instant>,
     /// The latest time that was reported or stored.
@@ -34,7 +34,7 @@ struct State {
 }
 
 /// The clock readings that are available to a node, in microseconds since the epoch.
-pub(crate) struct Readings {
+pub(crate) struct ClockReadings {
     /// The earliest and the latest possible value of the system clock of each voter that responds.
     pub(crate) voters: Vec<(i64, i64)>,
     pub(crate) majority: usize,
@@ -66,7 +66,7 @@ impl ClusterClock {
         self.state.lock().problem.clone()
     }
 
-    pub(crate) fn correct(&self, readings: &Readings, at: Instant) {
+    pub(crate) fn correct(&self, readings: &ClockReadings, at: Instant) {
         let mut state = self.state.lock();
         let (wall, now) = (self.machine.wall().as_micros(), self.machine.now().as_micros());
         let Some(time) = readings
@@ -94,7 +94,7 @@ impl ClusterClock {
     }
 }
 
-impl Readings {
+impl ClockReadings {
     /// The new value of a cluster clock that shows `now` and was last corrected `elapsed` ago.
     fn corrected(&self, now: i64, elapsed: Option<Duration>) -> Option<i64> {
         let (mut earliest, mut latest): (Vec<_>, Vec<_>) = self.voters.iter().copied().unzip();

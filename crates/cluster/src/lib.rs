@@ -6,7 +6,7 @@
 //!
 //! This crate builds on the engine of `kvstore-embedded`, through [`kvstore_embedded::replication`]. `open.rs` starts a node.
 
-mod begin;
+mod bootstrap;
 mod clock;
 mod health;
 mod member;
@@ -20,12 +20,12 @@ mod transport;
 pub use self::{
     member::ListenerProblem,
     open::{
-        ELECTION_TIMEOUT_MS_DEFAULT, begin_cluster, check_log, open_cluster,
+        ELECTION_TIMEOUT_MS_DEFAULT, bootstrap_cluster, check_log, open_cluster,
         open_cluster_with_timeout, recover_cluster,
     },
     store::{Accept, Membership},
     transport::{
-        link::{BoxStream, Stream},
+        peer_connection::{BoxStream, Stream},
         peers::Connect,
     },
 };

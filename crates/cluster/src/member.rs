@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_embedded::{
-    ChangesKept,
-    replication::{Reads, Replica, Writer, mutant},
+    ChangeRetention,
+    replication::{EngineReader, Replica, Writer, mutant},
 };
-use kvstore_storage::{Budget, Reason, Shortage, StoreError};
+use kvstore_storage::{Budget, DiskShortage, Reason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use parking_lot::Mutex;
@@ -23,20 +23,20 @@ use crate::{
     health::contacts::Contacts,
     membership::{exclusion::Exclusion, log_ends::LogEnds},
     raft::{
-        intake::Intake,
         leader::Leader,
         quorum_log::QuorumLog,
         raft_types::{StoredMembership, Vote},
         read_rounds::ReadRounds,
+        replication_receiver::ReplicationReceiver,
         state_machine::{Raft, StateMachine},
         timing::{RETRY_PAUSE, Timing},
     },
     snapshot::Snapshots,
     transport::{
-        batch_codec::{Answer, Sent, decode_answer, encode_batch, encode_restore},
-        link::CallError,
+        batch_codec::{WireOutcome, WriteReply, decode_write_reply, encode_batch, encode_restore},
         messages::{RESTORE, WRITE},
-        peers::{Peers, Purpose},
+        peer_connection::CallError,
+        peers::{ConnectionPurpose, Peers},
     },
 };
 
@@ -49,28 +49,28 @@ pub type ListenerProblem = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 pub(crate) struct Member<E: Replica> {
     pub(crate) id: u64,
     pub(crate) engine: Arc<E>,
-    pub(crate) reads: Reads<E>,
+    pub(crate) reads: EngineReader<E>,
     pub(crate) raft: Raft,
     pub(crate) log: Arc<QuorumLog>,
     pub(crate) state: StateMachine,
     pub(crate) peers: Arc<Peers>,
     pub(crate) snapshots: Snapshots,
-    pub(crate) intake: Intake,
+    pub(crate) receiver: ReplicationReceiver,
     pub(crate) contacts: Contacts,
     pub(crate) exclusion: Exclusion,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) read_rounds: ReadRounds,
     pub(crate) timing: Timing,
-    pub(crate) changes_kept: ChangesKept,
+    pub(crate) change_retention: ChangeRetention,
     pub(crate) clock: ClusterClock,
     /// What keeps the first formation of the cluster.
-    pub(crate) awaited: Mutex<Option<String>>,
+    pub(crate) bootstrap_blocker: Mutex<Option<String>>,
     /// Held while this node changes the voters.
     pub(crate) changing_voters: tokio::sync::Mutex<()>,
     /// The last leader whose log was checked for a fork (`divergence.rs`).
     pub(crate) checked_leader: Mutex<Option<Vote>>,
     /// Set while no responding majority has enough disk space. Only deletes are accepted then.
-    pub(crate) quorum_shortage: Mutex<Option<Shortage>>,
+    pub(crate) quorum_shortage: Mutex<Option<DiskShortage>>,
     /// Memory for what is in flight.
     pub(crate) budget: Budget,
     pub(crate) leader: watch::Sender<Leader>,
@@ -86,8 +86,12 @@ impl<E: Replica> Member<E> {
     /// Has the leader order a batch, wherever it is.
     pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         let forward = |leader| self.forward(leader, WRITE, batch.weight(), || encode_batch(&batch));
-        self.submit(batch.idempotency().is_some(), || self.write_here(Arc::clone(&batch)), forward)
-            .await
+        self.submit(
+            batch.idempotency().is_some(),
+            || self.write_locally(Arc::clone(&batch)),
+            forward,
+        )
+        .await
     }
 
     /// The same for entries that are restored: those that are there already are not written again.
@@ -97,17 +101,20 @@ impl<E: Replica> Member<E> {
     ) -> Result<RestoreOutcome, StoreError> {
         let forward =
             |leader| self.forward(leader, RESTORE, batch.weight(), || encode_restore(&batch));
-        self.submit(true, || self.restore_here(Arc::clone(&batch)), forward).await
+        self.submit(true, || self.restore_locally(Arc::clone(&batch)), forward).await
     }
 
-    pub(crate) async fn write_here(&self, batch: Arc<WriteBatch>) -> Answer<Outcome> {
+    pub(crate) async fn write_locally(&self, batch: Arc<WriteBatch>) -> WriteReply<Outcome> {
         self.with_writer(batch.only_deletes(), |writer| async move {
             writer.write(batch, &self.reads).await
         })
         .await
     }
 
-    pub(crate) async fn restore_here(&self, batch: Arc<RestoreBatch>) -> Answer<RestoreOutcome> {
+    pub(crate) async fn restore_locally(
+        &self,
+        batch: Arc<RestoreBatch>,
+    ) -> WriteReply<RestoreOutcome> {
         self.with_writer(false, |writer| async move { writer.restore(batch).await }).await
     }
 
@@ -115,21 +122,25 @@ impl<E: Replica> Member<E> {
         &self,
         only_deletes: bool,
         write: impl FnOnce(Arc<Writer<E>>) -> F,
-    ) -> Answer<T>
+    ) -> WriteReply<T>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
-        let Some(writer) = self.own_writer() else { return Answer::NotLeading };
+        let Some(writer) = self.local_writer() else { return WriteReply::NotLeader };
         if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !only_deletes) {
-            return Answer::Done(Err(shortage.into()));
+            return WriteReply::Done(Err(shortage.into()));
         }
         // A write that an ending writer rejects was not applied, so it may be sent to the next leader.
-        let is_ending = |reason| {
+        let is_stopping = |reason| {
             matches!(reason, Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown)
         };
         match write(writer).await {
-            Err(error) if error.refused_for().is_some_and(is_ending) => Answer::NotLeading,
-            done => Answer::Done(done.map_err(|error| self.blame_quorum(error))),
+            Err(error) if error.rejection_reason().is_some_and(is_stopping) => {
+                WriteReply::NotLeader
+            }
+            result => {
+                WriteReply::Done(result.map_err(|error| self.attribute_to_quorum_loss(error)))
+            }
         }
     }
 
@@ -143,7 +154,7 @@ impl<E: Replica> Member<E> {
     }
 
     /// Whether a node is a voter or a learner.
-    pub(crate) fn knows(&self, id: u64) -> bool {
+    pub(crate) fn is_member(&self, id: u64) -> bool {
         self.membership().get_node(&id).is_some()
     }
 
@@ -152,20 +163,20 @@ impl<E: Replica> Member<E> {
         self.log.feed.end().store
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        matches!(*self.leader.borrow(), Leader::Here(_))
+    pub(crate) fn is_leader(&self) -> bool {
+        matches!(*self.leader.borrow(), Leader::Local(_))
     }
 
     /// This node's writer, while it leads and may serve.
-    pub(crate) fn own_writer(&self) -> Option<Arc<Writer<E>>> {
+    pub(crate) fn local_writer(&self) -> Option<Arc<Writer<E>>> {
         let writer = self.writer.borrow().clone()?;
-        (self.leads() && self.exclusion.refusal().is_none()).then_some(writer)
+        (self.is_leader() && self.exclusion.rejection_reason().is_none()).then_some(writer)
     }
 
     /// The committer can't tell a missing majority from a slow disk: corrects its reason where no majority has answered lately.
-    fn blame_quorum(&self, error: StoreError) -> StoreError {
+    fn attribute_to_quorum_loss(&self, error: StoreError) -> StoreError {
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
-        match error.refused_for() {
+        match error.rejection_reason() {
             _ if acknowledged.is_some_and(|at| at.elapsed() < self.timing.request() / 2) => error,
             Some(Reason::WriteQueueFull | Reason::WriteQueueTimeout | Reason::WriteStalled) => {
                 Reason::NoMajority.into()
@@ -180,75 +191,79 @@ impl<E: Replica> Member<E> {
     /// Tries a write here or at the leader until it has an outcome. A repeatable write is applied only once, however often it is sent.
     async fn submit<T, H, F>(
         &self,
-        is_repeatable: bool,
-        here: impl Fn() -> H,
+        is_idempotent: bool,
+        local: impl Fn() -> H,
         forward: impl Fn((u64, String)) -> F,
     ) -> Result<T, StoreError>
     where
-        H: Future<Output = Answer<T>>,
-        F: Future<Output = Answer<T>>,
+        H: Future<Output = WriteReply<T>>,
+        F: Future<Output = WriteReply<T>>,
     {
         let (deadline, mut uncertain) = (Instant::now() + self.timing.request(), None);
         loop {
-            if let Some(reason) = self.impediment() {
+            if let Some(reason) = self.unavailable_reason() {
                 return Err(uncertain.unwrap_or_else(|| reason.into()));
             }
             let leader = self.leader.borrow().clone();
-            let answer = if let Leader::There { id, url, .. } = leader {
+            let reply = if let Leader::Remote { id, url, .. } = leader {
                 forward((id, url)).await
             } else {
-                here().await
+                local().await
             };
-            match answer {
-                Answer::Done(Err(error @ StoreError::Unknown(_))) if is_repeatable => {
+            match reply {
+                WriteReply::Done(Err(error @ StoreError::Unknown(_))) if is_idempotent => {
                     uncertain = Some(error)
                 }
                 // That a repeat was not applied says nothing of the first try.
-                Answer::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
-                Answer::Done(done) => return done,
-                Answer::NotLeading => {}
+                WriteReply::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
+                WriteReply::Done(result) => return result,
+                WriteReply::NotLeader => {}
             }
             if Instant::now() >= deadline {
-                return Err(uncertain.unwrap_or_else(|| self.refusal()));
+                return Err(uncertain.unwrap_or_else(|| self.leader_timeout_error()));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn forward<T: Sent>(
+    async fn forward<T: WireOutcome>(
         &self,
         (id, url): (u64, String),
         kind: u8,
         bytes: usize,
         encode: impl FnOnce() -> Bytes,
-    ) -> Answer<T> {
-        let Some(_room) = self.budget.reserve(bytes as u64) else {
-            return Answer::Done(Err(Reason::MemoryFull.into()));
+    ) -> WriteReply<T> {
+        let Some(_reservation) = self.budget.reserve(bytes as u64) else {
+            return WriteReply::Done(Err(Reason::MemoryFull.into()));
         };
-        match self.peers.call(id, &url, Purpose::Writes, kind, encode()).await {
+        match self.peers.call(id, &url, ConnectionPurpose::Writes, kind, encode()).await {
             // The leader could not read the call, and has done nothing: it has an older version, which lacks this form of write.
             Err(CallError::Rejected(reason)) => {
-                Answer::Done(Err(Reason::LeaderOutdated.caused_by(reason)))
+                WriteReply::Done(Err(Reason::LeaderOutdated.caused_by(reason)))
             }
-            Ok(answer) => match decode_answer(&answer) {
-                Ok((answer, applied)) => {
+            Ok(reply) => match decode_write_reply(&reply) {
+                Ok((reply, applied)) => {
                     // So that the client finds here what it wrote here, also by reads that ask no other node.
-                    let mut here = self.state.applied();
-                    let _ = timeout(CATCH_UP_MAX, here.wait_for(|here| *here >= applied)).await;
-                    if let Answer::Done(Err(error)) = answer {
-                        Answer::Done(Err(error.at_node(&url)))
+                    let mut local_applied = self.state.applied();
+                    let _ = timeout(
+                        CATCH_UP_MAX,
+                        local_applied.wait_for(|local_applied| *local_applied >= applied),
+                    )
+                    .await;
+                    if let WriteReply::Done(Err(error)) = reply {
+                        WriteReply::Done(Err(error.at_node(&url)))
                     } else {
-                        answer
+                        reply
                     }
                 }
-                Err(error) => Answer::Done(Err(
+                Err(error) => WriteReply::Done(Err(
                     Reason::LeaderUnreachable.outcome_unknown(format!("its answer: {error}"))
                 )),
             },
-            Err(CallError::NotSent(_)) => Answer::NotLeading,
-            Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => Answer::NotLeading,
+            Err(CallError::NotSent(_)) => WriteReply::NotLeader,
+            Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => WriteReply::NotLeader,
             Err(error @ CallError::Lost) => {
-                Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error)))
+                WriteReply::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error)))
             }
         }
     }

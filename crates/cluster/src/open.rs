@@ -4,13 +4,19 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_embedded::{
     ChangeFeed, EmbeddedConfig, Engine as _,
-    replication::{ACCEPT, LogOf, RAFT, Replica, RocksEngine, cluster_name, mutant, new_id},
+    replication::{
+        ACCEPT_LOSS_FILE, OpenLogParams, RAFT_DIR, Replica, RocksEngine, cluster_name, mutant,
+        new_id,
+    },
 };
 use kvstore_storage::{Clock, EngineError, OpenError, RecordId, Store};
 use kvstore_types::FeedCursor;
 
 use crate::{
-    begin::{alone, catch_up, is_half_recovered, node_id, own_url, settle_alone},
+    bootstrap::{
+        catch_up, convert_to_single_node_cluster, is_half_recovered, node_id, own_url,
+        single_node_meta,
+    },
     raft::{
         quorum_log::QuorumLog,
         raft_log::{RaftLog, check},
@@ -51,13 +57,13 @@ pub fn open_cluster_with_timeout(
     membership: Membership,
     election_timeout: Duration,
 ) -> Result<(Arc<dyn Store>, Accept), OpenError> {
-    if config.data_dir.join(ACCEPT).exists() {
+    if config.data_dir.join(ACCEPT_LOSS_FILE).exists() {
         tracing::warn!(
             "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
         );
     }
-    let (engine, Opened { log, raft_log, applied, begins }) =
-        open_member(config, MissingLog::Refuse)?;
+    let (engine, OpenedLog { log, raft_log, applied, is_bootstrap }) =
+        open_cluster_engine(config, MissingLog::Fail)?;
     let id = node_id(engine.id())?;
     if is_half_recovered(&engine, id) {
         return Err(OpenError::Incomplete(
@@ -65,7 +71,7 @@ pub fn open_cluster_with_timeout(
         ));
     }
     match entry_id(applied).filter(|_| raft_log.is_new()) {
-        Some(last) if begins => raft_log.begin_after(last, id),
+        Some(last) if is_bootstrap => raft_log.start_after(last, id),
         // It has forgotten its vote, and what it promised to keep.
         Some(_) => return Err(log_is_missing(&config.data_dir)),
         None => {}
@@ -85,71 +91,76 @@ pub fn open_cluster_with_timeout(
 }
 
 /// What to do where a node's log is not what it was.
-const ELSEWHERE: &str = "If the other nodes serve without this one, move its data directory away, start it empty, and run `kvstore cluster replace`; \
+const LOST_LOG_ADVICE: &str = "If the other nodes serve without this one, move its data directory away, start it empty, and run `kvstore cluster replace`; \
     never restore a member's disk from an older image. If this is the last node, or a `kvstore cluster recover` failed, keep the directory: move \
     what is left of raft/ out of it, and run `kvstore cluster recover`, which goes on with what the tables have";
 
 /// What an opening does where a member's log is gone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MissingLog {
-    Refuse,
-    UseTables,
+    Fail,
+    UseStoredData,
 }
 
 /// What was opened beside a node's engine.
-struct Opened {
+struct OpenedLog {
     log: Arc<QuorumLog>,
     raft_log: RaftLog,
     applied: RecordId,
-    begins: bool,
+    is_bootstrap: bool,
 }
 
 fn log_is_missing(root: &Path) -> OpenError {
     OpenError::Incomplete(format!(
-        "the cluster's log in {} is missing. Nothing was changed. {ELSEWHERE}",
-        root.join(RAFT).display()
+        "the cluster's log in {} is missing. Nothing was changed. {LOST_LOG_ADVICE}",
+        root.join(RAFT_DIR).display()
     ))
 }
 
-fn open_member(
+fn open_cluster_engine(
     config: &EmbeddedConfig,
     missing_log: MissingLog,
-) -> Result<(RocksEngine, Opened), OpenError> {
+) -> Result<(RocksEngine, OpenedLog), OpenError> {
     let mut opened = None;
-    let engine =
-        RocksEngine::open_member(config, &mut |LogOf { root, identity, applied, begins }| {
+    let engine = RocksEngine::open_cluster_node(
+        config,
+        &mut |OpenLogParams { root, identity, applied, is_bootstrap }| {
             // The first start made it before it named the database. Also a node that has nothing in tables yet may have promised something.
-            if !begins
+            if !is_bootstrap
                 && root.join("CURRENT").exists()
-                && !root.join(RAFT).exists()
-                && (missing_log == MissingLog::Refuse || applied.number == 0)
+                && !root.join(RAFT_DIR).exists()
+                && (missing_log == MissingLog::Fail || applied.number == 0)
             {
                 return Err(log_is_missing(root));
             }
             let raft_log = RaftLog::open(
-                &root.join(RAFT),
+                &root.join(RAFT_DIR),
                 identity,
                 entry_id(applied).as_ref(),
                 config.memory,
             );
             let raft_log = raft_log.map_err(|error| match error.kind() {
-                std::io::ErrorKind::InvalidData => OpenError::Damaged(format!(
-                    "the cluster's log in {}: {error}. Nothing was changed. {ELSEWHERE}",
-                    root.join(RAFT).display()
+                std::io::ErrorKind::InvalidData => OpenError::Corrupt(format!(
+                    "the cluster's log in {}: {error}. Nothing was changed. {LOST_LOG_ADVICE}",
+                    root.join(RAFT_DIR).display()
                 )),
                 _ => OpenError::Other(format!("the cluster's log can't be opened: {error}")),
             })?;
-            let end =
-                FeedCursor { record: applied.number, run: applied.run, ..FeedCursor::default() };
+            let end = FeedCursor {
+                record: applied.number,
+                run: applied.incarnation,
+                ..FeedCursor::default()
+            };
             let feed = Arc::new(ChangeFeed::new(
                 Arc::new(raft_log.clone()),
                 end,
-                config.budget.part(config.budget.limit() / 2),
+                config.budget.sub_budget(config.budget.limit() / 2),
             ));
             let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
-            opened = Some(Opened { log: Arc::clone(&log), raft_log, applied, begins });
+            opened = Some(OpenedLog { log: Arc::clone(&log), raft_log, applied, is_bootstrap });
             Ok(log)
-        })?;
+        },
+    )?;
     Ok((engine, opened.ok_or_else(|| OpenError::Other("its log was not opened".into()))?))
 }
 
@@ -158,14 +169,14 @@ fn open_member(
 ///
 /// # Errors
 /// See [`OpenError`].
-pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError> {
-    must_exist(config)?;
+pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError> {
+    require_existing_store(config)?;
     let engine = RocksEngine::open(config)?;
     let other = |error: EngineError| OpenError::Other(error.to_string());
-    let meta = alone(engine.id(), url)?;
+    let meta = single_node_meta(engine.id(), url)?;
     let meta: Vec<_> = meta.iter().map(|(name, value)| (&**name, &**value)).collect();
     engine.set_stamp(engine.position().stamp, &meta).map_err(other)?;
-    engine.begin_cluster(engine.id(), engine.id()).map_err(other)
+    engine.bootstrap_cluster(engine.id(), engine.id()).map_err(other)
 }
 
 /// Makes what one node of a cluster has, which no process uses, the beginning of a new cluster: for when a majority of the others is lost for
@@ -174,14 +185,14 @@ pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError
 /// # Errors
 /// See [`OpenError`].
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
-    must_exist(config)?;
+    require_existing_store(config)?;
     let missing_log = if mutant::is("recover-cannot-be-repeated") {
-        MissingLog::Refuse
+        MissingLog::Fail
     } else {
-        MissingLog::UseTables
+        MissingLog::UseStoredData
     };
-    let (engine, Opened { log, raft_log, .. }) = open_member(config, missing_log)?;
-    let before = node_id(engine.id())?;
+    let (engine, OpenedLog { log, raft_log, .. }) = open_cluster_engine(config, missing_log)?;
+    let old_node_id = node_id(engine.id())?;
     let other = |error: EngineError| OpenError::Other(error.to_string());
     let (engine, id) =
         (Arc::new(engine), new_id().map_err(|error| OpenError::Other(error.to_string()))?);
@@ -190,11 +201,11 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
         StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), Arc::clone(&log.proposals))
             .map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
-    let url = url.map(str::to_owned).or_else(|| own_url(&state, before));
+    let url = url.map(str::to_owned).or_else(|| own_url(&state, old_node_id));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;
     let origin = cluster_name(log.feed.end().store);
-    settle_alone(&*replica, alone(&id, &url)?, &config.data_dir)?;
-    engine.begin_cluster(&id, &origin).map_err(|error| {
+    convert_to_single_node_cluster(&*replica, single_node_meta(&id, &url)?, &config.data_dir)?;
+    engine.bootstrap_cluster(&id, &origin).map_err(|error| {
         OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again"))
     })
 }
@@ -208,7 +219,7 @@ pub fn check_log(dir: &Path, identity: &str, applied: RecordId) -> std::io::Resu
 }
 
 /// A cluster begins with what is there, and not with nothing.
-fn must_exist(config: &EmbeddedConfig) -> Result<(), OpenError> {
+fn require_existing_store(config: &EmbeddedConfig) -> Result<(), OpenError> {
     let (path, exists) = (config.data_dir.clone(), config.data_dir.join("IDENTITY").exists());
     if exists {
         Ok(())

@@ -5,11 +5,11 @@ use std::{io, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_embedded::{
     EmbeddedConfig,
-    replication::{CLOSE_MS_MAX, Reads, Replica},
+    replication::{CLOSE_MS_MAX, EngineReader, Replica},
 };
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason,
-    Status, Store, StoreError,
+    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, MembershipChange, Reason,
+    Reserved, Status, Store, StoreError,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -19,29 +19,29 @@ use tokio::{runtime::Runtime, sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    begin::catch_up,
+    bootstrap::catch_up,
     clock::ClusterClock,
     health::monitor::describe_metrics,
     member::{ListenerProblem, Member},
     membership::{exclusion::Exclusion, log_ends::LogEnds},
     raft::{
-        intake::Intake,
         leader::Leader,
         quorum_log::QuorumLog,
+        replication_receiver::ReplicationReceiver,
         state_machine::{Raft, StateMachine},
         timing::Timing,
     },
     snapshot::Snapshots,
     transport::{
         handshake::Secrets,
-        link::BoxStream,
         network::Network,
+        peer_connection::BoxStream,
         peers::{Connect, Peers},
     },
 };
 
 /// The last answers to other nodes need so long.
-const LAST_ANSWERS: Duration = Duration::from_millis(100);
+const REPLY_DRAIN_DELAY: Duration = Duration::from_millis(100);
 
 /// Takes connections of other nodes.
 pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
@@ -56,7 +56,7 @@ pub struct Membership {
     /// A second secret that other nodes may have, while it is rotated.
     pub secret_also: Option<String>,
     /// Why this node must not form a new cluster, if it must not. It may still join one.
-    pub objection: Option<String>,
+    pub bootstrap_blocker: Option<String>,
     /// For faults that the other nodes can't see, since their connections outlast them: an expired certificate.
     pub listener_problem: Option<ListenerProblem>,
     /// The way to the others.
@@ -81,7 +81,7 @@ impl<E: Replica> ClusterStore<E> {
     ) -> io::Result<(Arc<Self>, Accept)> {
         let (raft_log, log_ends) =
             (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
-        let Membership { nodes, secret, secret_also, objection, listener_problem, connect } =
+        let Membership { nodes, secret, secret_also, bootstrap_blocker, listener_problem, connect } =
             membership;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -110,7 +110,7 @@ impl<E: Replica> ClusterStore<E> {
             log: raft_log.clone(),
             log_ends: Arc::clone(&log_ends),
         };
-        let made = Raft::new(
+        let create_raft = Raft::new(
             id,
             timing.raft_config().map_err(io::Error::other)?,
             network,
@@ -118,14 +118,14 @@ impl<E: Replica> ClusterStore<E> {
             state.clone(),
         );
         // This may be a thread of another runtime, which must not wait for this one by itself.
-        let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(made)).join());
+        let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(create_raft)).join());
         let raft =
             raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
         log.connect(raft.clone(), runtime.handle().clone());
         let member = Arc::new(Member {
             id,
-            reads: Reads::start(Arc::clone(&engine))?,
-            intake: Intake::new(raft.clone(), log.raft_log.clone(), state.applied()),
+            reads: EngineReader::start(Arc::clone(&engine))?,
+            receiver: ReplicationReceiver::new(raft.clone(), log.raft_log.clone(), state.applied()),
             engine,
             raft,
             log,
@@ -137,13 +137,13 @@ impl<E: Replica> ClusterStore<E> {
             log_ends,
             read_rounds: Default::default(),
             timing,
-            awaited: Default::default(),
+            bootstrap_blocker: Default::default(),
             checked_leader: Default::default(),
             changing_voters: Default::default(),
             quorum_shortage: Default::default(),
             clock: ClusterClock::new(clock),
             budget: config.budget.clone(),
-            changes_kept: config.changes_kept,
+            change_retention: config.change_retention,
             leader: watch::Sender::new(Leader::None),
             writer: watch::Sender::new(None),
             stopping: CancellationToken::new(),
@@ -155,15 +155,15 @@ impl<E: Replica> ClusterStore<E> {
         let handle = runtime.handle().clone();
         let _enter = handle.enter();
         // It ends its writer itself when the node stops.
-        tokio::spawn(Arc::clone(&member).lead(config.reclaim_every));
-        member.spawn(Member::follow_leader);
+        tokio::spawn(Arc::clone(&member).run_writer_while_leader(config.reclaim_interval));
+        member.spawn(Member::track_leader);
         member.spawn(Member::run_election_timer);
         member.spawn(Member::transfer_when_impaired);
-        member.spawn(|member| member.form(objection));
-        member.spawn(Member::grow);
+        member.spawn(|member| member.form(bootstrap_blocker));
+        member.spawn(Member::add_configured_nodes);
         member.spawn(Member::watch_members);
-        member.spawn(Member::keep_links);
-        member.spawn(Member::upkeep);
+        member.spawn(Member::maintain_connections);
+        member.spawn(Member::run_maintenance);
         member.spawn(Member::run_read_rounds);
         let (peers, handle) = (Arc::clone(&member.peers), handle.clone());
         let accept: Accept =
@@ -176,9 +176,9 @@ impl<E: Replica> ClusterStore<E> {
         self.member.engine.position().stamp
     }
 
-    async fn settle(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
+    async fn prepare_read(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
         if consistency != Consistency::Stale {
-            self.member.pass_barrier().await?;
+            self.member.wait_for_read_barrier().await?;
         } else if self.member.exclusion.has_diverged() {
             return Err(Reason::NodeDiverged.into());
         }
@@ -189,14 +189,14 @@ impl<E: Replica> ClusterStore<E> {
 impl<E: Replica> Member<E> {
     fn archive_role(&self) -> ArchiveRole {
         // A former leader whose disk has stalled learns about its successor only from the polls.
-        let was_succeeded =
+        let has_successor =
             self.contacts.last_round().iter().any(|other| {
                 other.node.time.is_some() && other.node.term >= self.log.raft_log.term()
             });
-        let follows = was_succeeded || matches!(*self.leader.borrow(), Leader::There { .. });
-        match self.own_writer() {
+        let follows = has_successor || matches!(*self.leader.borrow(), Leader::Remote { .. });
+        match self.local_writer() {
             Some(_) => ArchiveRole::Leader,
-            None if self.exclusion.refusal().is_some()
+            None if self.exclusion.rejection_reason().is_some()
                 || follows && !self.stopping.is_cancelled() =>
             {
                 ArchiveRole::Follower
@@ -216,7 +216,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     ) -> Result<Option<Entry>, StoreError> {
         // Without its tokens, a diverged node could not serve the metrics that carry its alarm.
         let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
-        let now = if is_exempt { self.now() } else { self.settle(consistency).await? };
+        let now = if is_exempt { self.now() } else { self.prepare_read(consistency).await? };
         self.member.reads.read(key, projection, now).await
     }
 
@@ -224,8 +224,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
-        let now = self.settle(consistency).await?;
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+        let now = self.prepare_read(consistency).await?;
         self.member.reads.read_many(keys, now).await
     }
 
@@ -233,10 +233,10 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         keys: &[&str],
         consistency: Consistency,
-        show: &mut kvstore_storage::ShowValue<'_>,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
-        self.settle(consistency).await?;
-        self.member.reads.read_each(keys, || self.now(), show).await
+        self.prepare_read(consistency).await?;
+        self.member.reads.read_each(keys, || self.now(), visit).await
     }
 
     fn time(&self) -> Option<Timestamp> {
@@ -253,8 +253,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
-        let now = self.settle(consistency).await?;
+    ) -> Result<Reserved<Page>, StoreError> {
+        let now = self.prepare_read(consistency).await?;
         self.member.reads.read_range(scan, now).await
     }
 
@@ -263,7 +263,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.member.pass_barrier().await?;
+        self.member.wait_for_read_barrier().await?;
         self.member.reads.checkpoint().await
     }
 
@@ -287,7 +287,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         // Without a cluster there is no history that a cursor could belong to.
         self.member
             .exclusion
-            .refusal()
+            .rejection_reason()
             .or((end.store == 0).then_some(Reason::NoLeader))
             .map_or(Ok(end), |reason| Err(reason.into()))
     }
@@ -296,14 +296,14 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         query: FeedQuery,
         wait: Duration,
-    ) -> Result<Held<FeedPage>, StoreError> {
+    ) -> Result<Reserved<FeedPage>, StoreError> {
         // The place may come from a node that is ahead of this one.
         if query.after.record > self.member.log.feed.end().record {
-            self.member.pass_barrier().await?;
+            self.member.wait_for_read_barrier().await?;
         }
         tokio::select! {
             biased;
-            reason = self.member.exclusion.refused() => Err(reason.into()),
+            reason = self.member.exclusion.wait_for_rejection() => Err(reason.into()),
             page = self.member.reads.changes(query, wait) => page,
         }
     }
@@ -321,8 +321,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn status(&self) -> Status {
-        let (engine, (state, problem)) = (&self.member.engine, self.member.condition());
-        let disk = engine.disk();
+        let (engine, (state, problem)) = (&self.member.engine, self.member.health());
+        let disk = engine.disk_usage();
         Status {
             backend: engine.name(),
             state,
@@ -347,11 +347,11 @@ impl<E: Replica> Store for ClusterStore<E> {
             Some(writer) => writer.stop().await,
             None => Ok(()),
         };
-        member.note_log_ends(std::iter::empty());
-        member.hand_over().await;
+        member.record_log_ends(std::iter::empty());
+        member.transfer_leadership().await;
         // Writes that other nodes sent here are done, and their answers on the way: without them the clients are told "unknown".
-        tokio::time::sleep(LAST_ANSWERS).await;
-        member.peers.endpoint.hang_up.cancel();
+        tokio::time::sleep(REPLY_DRAIN_DELAY).await;
+        member.peers.endpoint.close_all.cancel();
         member.log.stop();
         member.engine.stop_waiting();
         member.log.feed.close();
@@ -389,7 +389,7 @@ impl<E: Replica> Store for ClusterStore<E> {
 impl<E: Replica> Drop for ClusterStore<E> {
     fn drop(&mut self) {
         self.member.stopping.cancel();
-        self.member.peers.endpoint.hang_up.cancel();
+        self.member.peers.endpoint.close_all.cancel();
         self.member.log.stop();
         self.member.engine.stop_waiting();
         if let Some(runtime) = self.runtime.take() {

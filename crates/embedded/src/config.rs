@@ -10,14 +10,14 @@ use kvstore_types::limits::{
 
 /// Which changes are kept beyond those that a start may have to replay: the newest, as far as both limits go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChangesKept {
+pub struct ChangeRetention {
     /// Bytes of the log's files.
     pub bytes: u64,
     /// Time since a file was written to.
     pub age: Duration,
 }
 
-impl Default for ChangesKept {
+impl Default for ChangeRetention {
     fn default() -> Self {
         Self {
             bytes: CHANGES_KEPT_BYTES_DEFAULT,
@@ -33,13 +33,13 @@ pub struct EmbeddedConfig {
     /// What is read is taken out of this: the answers' part of the budget of all requests in flight.
     pub budget: Budget,
     /// Below this much free space, writes other than deletes are refused.
-    pub free_space_floor_bytes: u64,
+    pub min_free_space_bytes: u64,
     /// Which changes are kept for those who follow them.
-    pub changes_kept: ChangesKept,
+    pub change_retention: ChangeRetention,
     /// With a continuous archive: how much log is held, at most, while the archive lacks it.
-    pub archive_hold_bytes: Option<u64>,
+    pub archive_retention_bytes: Option<u64>,
     /// How often expired entries are deleted; `None` for never.
-    pub reclaim_every: Option<Duration>,
+    pub reclaim_interval: Option<Duration>,
 }
 
 impl EmbeddedConfig {
@@ -49,11 +49,11 @@ impl EmbeddedConfig {
         Self {
             data_dir: data_dir.into(),
             memory,
-            budget: Budget::new(memory.answers),
-            changes_kept: ChangesKept::default(),
-            archive_hold_bytes: None,
-            free_space_floor_bytes: FREE_SPACE_FLOOR_BYTES_DEFAULT,
-            reclaim_every: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),
+            budget: Budget::new(memory.responses),
+            change_retention: ChangeRetention::default(),
+            archive_retention_bytes: None,
+            min_free_space_bytes: FREE_SPACE_FLOOR_BYTES_DEFAULT,
+            reclaim_interval: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! `Engine`: what the committer and the readers call. Its calls block, and those that write come from one thread at a time.
+//! `Engine`: what the committer and the readers call. Its calls block, and those that write come
+//! from one thread at a time.
 //!
-//! There are two: `durable/`, which is served, and `memory.rs`, the specification. A new storage engine is no third one: it implements
-//! [`Tables`](crate::Tables).
+//! There are two: `durable/`, which is served, and `memory.rs`, the specification. A new storage
+//! engine is no third one: it implements [`StorageEngine`](crate::StorageEngine).
 
 use std::{
     path::{Path, PathBuf},
@@ -10,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_storage::{ArchiveRole, ArchiveSource, EngineError, Held, Position, Shortage};
+use kvstore_storage::{ArchiveRole, ArchiveSource, DiskShortage, EngineError, Position, Reserved};
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, Value, WriteBatch,
@@ -65,17 +66,17 @@ pub struct ReclaimCounts {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteAvailability {
-    Enough,
+    Available,
     /// Hardly any room is left: deletes are taken, nothing else.
-    Low(Shortage),
+    Low(DiskShortage),
     /// A write that is in the log waits for room on the disk: until it is applied, nothing is taken.
-    Full(Shortage),
+    Full(DiskShortage),
     /// Damage was found in the background: nothing is written until the engine is opened again. See [`Engine::damage`].
-    Damaged,
+    Corrupt,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Disk {
+pub struct DiskUsage {
     /// Bytes that are free to this process.
     pub free_bytes: u64,
     pub used_bytes: u64,
@@ -85,7 +86,7 @@ pub struct Disk {
 pub type EngineStats = Vec<(&'static str, f64)>;
 
 /// Says whether this node is the one that archives.
-pub type RoleOfNode = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
+pub type ArchiveRoleFn = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
 
 /// A storage engine that keeps clauses E1 to E3 of the [`contract`](kvstore_storage::contract), and under a committer all others.
 pub trait Engine: Send + Sync + 'static {
@@ -107,8 +108,8 @@ pub trait Engine: Send + Sync + 'static {
     /// its own stamp. Errors are as for `apply`.
     fn reclaim(
         &self,
-        due: &[ExpiredEntry],
-        certain: Timestamp,
+        expired: &[ExpiredEntry],
+        confirmed: Timestamp,
         proposed: Timestamp,
     ) -> Result<ReclaimCounts, EngineError>;
 
@@ -121,7 +122,7 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Expired entries at this store time in their order, from the first `after` one that was seen before. What was deleted before that one is
     /// not gone through again.
-    fn due(
+    fn expired_entries(
         &self,
         after: Option<&ExpiredEntry>,
         now: Timestamp,
@@ -145,11 +146,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Shows the small values that the entry cache has, up to the first key that needs [`Self::get`], and counts them. `None` where `show`
     /// wants no more.
-    fn show_cached(
+    fn visit_cached(
         &self,
         _keys: &[&str],
         _now: Timestamp,
-        _show: &mut kvstore_storage::ShowValue<'_>,
+        _show: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
         Some(0)
     }
@@ -170,7 +171,7 @@ pub trait Engine: Send + Sync + 'static {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError>;
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError>;
 
     /// The same from what this tier has.
     ///
@@ -181,7 +182,7 @@ pub trait Engine: Send + Sync + 'static {
         _keys: &[Key],
         _now: Timestamp,
         _tier: ReadTier,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         Err(EngineError::WouldBlock)
     }
 
@@ -194,7 +195,7 @@ pub trait Engine: Send + Sync + 'static {
         scan: &RangeQuery,
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<Held<Page>, EngineError>;
+    ) -> Result<Reserved<Page>, EngineError>;
 
     /// The position after the last applied group.
     fn position(&self) -> Position;
@@ -216,12 +217,12 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Where checkpoints that are not kept can be made; `None` for an engine without a disk.
-    fn checkpoints(&self) -> Option<PathBuf> {
+    fn checkpoint_dir(&self) -> Option<PathBuf> {
         None
     }
 
     /// What a continuous archive reads; `None` for an engine that was opened without one.
-    fn archive_source(self: Arc<Self>, _role: RoleOfNode) -> Option<Arc<dyn ArchiveSource>> {
+    fn archive_source(self: Arc<Self>, _role: ArchiveRoleFn) -> Option<Arc<dyn ArchiveSource>> {
         None
     }
 
@@ -231,12 +232,12 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Whether the disk has room for writes; cheap.
-    fn room(&self) -> WriteAvailability {
-        WriteAvailability::Enough
+    fn write_availability(&self) -> WriteAvailability {
+        WriteAvailability::Available
     }
 
     /// Why the last write was refused, if the disk had no room for it.
-    fn refusal(&self) -> Option<Shortage> {
+    fn last_write_shortage(&self) -> Option<DiskShortage> {
         None
     }
 
@@ -245,7 +246,7 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// # Errors
     /// It takes none any more until it is opened again.
-    fn look_after_disk(&self) -> Result<(), EngineError> {
+    fn maintain_disk(&self) -> Result<(), EngineError> {
         Ok(())
     }
 
@@ -258,12 +259,12 @@ pub trait Engine: Send + Sync + 'static {
     fn stop_waiting(&self) {}
 
     /// What the engine found damaged in the background, in a few words: a file, if it is one.
-    fn damage(&self) -> Option<String> {
+    fn corruption(&self) -> Option<String> {
         None
     }
 
     /// What the disk that holds the data has and gives, if there is one.
-    fn disk(&self) -> Option<Disk> {
+    fn disk_usage(&self) -> Option<DiskUsage> {
         None
     }
 

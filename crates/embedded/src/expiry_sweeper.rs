@@ -18,19 +18,19 @@ use kvstore_storage::{EngineError, limits::RECLAIM_ITEMS_MAX, metrics};
 use parking_lot::Mutex;
 
 use crate::{
-    clock_discipline::{ClockDiscipline, SAVED, Verdict},
-    commit::{committer::Committer, queue::Refused},
+    clock_discipline::{CLOCK_METADATA_KEY, ClockDiscipline, ClockVerdict},
+    commit::{committer::Committer, queue::EnqueueError},
     engine::{Engine, ExpiredEntry, ReclaimCounts},
-    limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_TURN_ITEMS_MIN},
+    limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
     stop_signal::StopSignal,
-    store_time::StoreTime,
+    store_clock::StoreClock,
 };
 
 /// From time to time the search begins at the oldest again: for entries that were kept while the clock was on trial, and for restored ones that had
 /// expired before.
-const START_OVER_EVERY: Duration = Duration::from_secs(60);
+const RESTART_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a wait for the committer looks whether the thread is to end.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct ExpirySweeper {
     signal: Arc<StopSignal>,
@@ -42,17 +42,19 @@ impl ExpirySweeper {
     pub(crate) fn start<E: Engine>(
         engine: &Arc<E>,
         committer: &Arc<Committer>,
-        time: &Arc<StoreTime>,
+        time: &Arc<StoreClock>,
         discipline: Option<ClockDiscipline>,
-        every: Option<Duration>,
+        interval: Option<Duration>,
     ) -> std::io::Result<Self> {
         let signal = Arc::new(StopSignal::default());
         let mut thread = None;
-        if let Some(every) = every {
-            let mut keeper =
+        if let Some(interval) = interval {
+            let mut sweeper =
                 SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
-            let run =
-                move || while keeper.signal.wait(every) && keeper.keep_house(every).is_some() {};
+            let run = move || {
+                while sweeper.signal.wait(interval) && sweeper.run_maintenance(interval).is_some() {
+                }
+            };
             thread = Some(std::thread::Builder::new().name("expiry-sweeper".into()).spawn(run)?);
         }
         Ok(Self { signal, thread: Mutex::new(thread) })
@@ -72,19 +74,19 @@ impl ExpirySweeper {
 struct SweeperThread<E> {
     engine: Weak<E>,
     committer: Weak<Committer>,
-    time: Arc<StoreTime>,
+    time: Arc<StoreClock>,
     signal: Arc<StopSignal>,
     discipline: Option<ClockDiscipline>,
     /// The last expired entry that was seen.
     last: Option<ExpiredEntry>,
-    started_over: Instant,
+    restarted_at: Instant,
 }
 
 impl<E: Engine> SweeperThread<E> {
     fn new(
         engine: &Arc<E>,
         committer: &Arc<Committer>,
-        time: &Arc<StoreTime>,
+        time: &Arc<StoreClock>,
         discipline: Option<ClockDiscipline>,
         signal: Arc<StopSignal>,
     ) -> Self {
@@ -97,130 +99,136 @@ impl<E: Engine> SweeperThread<E> {
             signal,
             discipline,
             last: None,
-            started_over: Instant::now(),
+            restarted_at: Instant::now(),
         }
     }
 
     /// `None` once the store is gone, or is to end.
-    fn keep_house(&mut self, every: Duration) -> Option<()> {
+    fn run_maintenance(&mut self, interval: Duration) -> Option<()> {
         let mut published = None::<Instant>;
         loop {
-            if published.is_none_or(|at| at.elapsed() >= every) {
+            if published.is_none_or(|at| at.elapsed() >= interval) {
                 published = Some(Instant::now());
                 let engine = self.engine.upgrade()?;
-                if let Err(error) = engine.look_after_disk() {
+                if let Err(error) = engine.maintain_disk() {
                     // It ends the store. Where the queue is full, the next look does.
-                    if self.committer.upgrade()?.take_turn(Box::new(|| Err(error))).is_ok() {
+                    if self.committer.upgrade()?.submit_task(Box::new(|| Err(error))).is_ok() {
                         return None;
                     }
                 }
                 metrics::publish(engine.stats());
                 drop(engine);
-                self.follow_clock()?;
+                self.adjust_clock()?;
             }
-            let began = Instant::now();
+            let started = Instant::now();
             match self.reclaim()? {
-                Ok(Progress::AllGone) => return Some(()),
-                Ok(Progress::More) => {}
+                Ok(SweepProgress::Finished) => return Some(()),
+                Ok(SweepProgress::More) => {}
                 Err(error) => {
                     tracing::warn!(%error, "expired entries can't be read, so their space is not freed");
                     return Some(());
                 }
             }
-            if !self.signal.wait(began.elapsed()) {
+            if !self.signal.wait(started.elapsed()) {
                 return None;
             }
         }
     }
 
     /// Removes a turn's worth of what has expired.
-    fn reclaim(&mut self) -> Option<Result<Progress, EngineError>> {
+    fn reclaim(&mut self) -> Option<Result<SweepProgress, EngineError>> {
         let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
-        if self.started_over.elapsed() >= START_OVER_EVERY {
-            (self.last, self.started_over) = (None, Instant::now());
+        if self.restarted_at.elapsed() >= RESTART_INTERVAL {
+            (self.last, self.restarted_at) = (None, Instant::now());
         }
         let now = self.time.now();
         let limit =
-            (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_TURN_ITEMS_MIN);
-        let mut due = match engine.due(self.last.as_ref(), now, limit) {
-            Ok(due) => due,
+            (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_PASS_ITEMS_MIN);
+        let mut expired = match engine.expired_entries(self.last.as_ref(), now, limit) {
+            Ok(expired) => expired,
             Err(error) => return Some(Err(error)),
         };
-        let is_end = due.is_empty();
-        if let Some(last) = due.last() {
+        let is_end = expired.is_empty();
+        if let Some(last) = expired.last() {
             self.last = Some(last.clone());
         }
-        due.retain(|due| {
-            self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(due))
+        expired.retain(|expired| {
+            self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(expired))
         });
-        let certain = self.discipline.as_ref().map_or(now, |discipline| discipline.certain(now));
+        let confirmed =
+            self.discipline.as_ref().map_or(now, |discipline| discipline.confirmed(now));
         let time = Arc::clone(&self.time);
-        let reclaimed = self.in_turn(&committer, move || {
-            let reclaimed = engine.reclaim(&due, certain, now)?;
-            time.reached(engine.position().stamp);
+        let reclaimed = self.run_on_committer(&committer, move || {
+            let reclaimed = engine.reclaim(&expired, confirmed, now)?;
+            time.advance_to(engine.position().stamp);
             Ok(reclaimed)
         })?;
         Some(reclaimed.map(|ReclaimCounts { entries, requests }| {
-            metrics::reclaimed(entries);
-            if is_end && requests < RECLAIM_ITEMS_MAX { Progress::AllGone } else { Progress::More }
+            metrics::record_reclaimed(entries);
+            if is_end && requests < RECLAIM_ITEMS_MAX {
+                SweepProgress::Finished
+            } else {
+                SweepProgress::More
+            }
         }))
     }
 
     /// Corrects store time, and keeps what has to be known at the next start.
-    fn follow_clock(&mut self) -> Option<()> {
+    fn adjust_clock(&mut self) -> Option<()> {
         let Some(discipline) = &mut self.discipline else { return Some(()) };
-        let to = match discipline.look() {
-            Verdict::Kept => return Some(()),
-            Verdict::Trusted => None,
-            Verdict::TurnBack(to) => Some(to),
+        let to = match discipline.check() {
+            ClockVerdict::NoAction => return Some(()),
+            ClockVerdict::Trusted => None,
+            ClockVerdict::Rewind(to) => Some(to),
         };
         let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
         let last = engine.position().stamp;
         if let Some(to) = to {
-            discipline.turn_back(to, last);
+            discipline.rewind(to, last);
         }
         self.last = None;
-        let (time, saved) = (Arc::clone(&self.time), discipline.saved().encode());
-        let done = self.in_turn(&committer, move || {
+        let (time, saved) = (Arc::clone(&self.time), discipline.record().encode());
+        let result = self.run_on_committer(&committer, move || {
             let last = engine.position().stamp;
-            engine.set_stamp(to.map_or(last, |to| to.min(last)), &[(SAVED, &saved)])?;
+            engine
+                .set_stamp(to.map_or(last, |to| to.min(last)), &[(CLOCK_METADATA_KEY, &saved)])?;
             if let Some(to) = to {
-                time.turn_back(to);
+                time.rewind(to);
             }
             Ok(())
         })?;
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::warn!(%error, "what is known of the system clock can't be kept");
         }
         Some(())
     }
 
     /// Has the committer do something between two groups, and waits for it. `None` if that is not to be waited for any more.
-    fn in_turn<T: Send + 'static>(
+    fn run_on_committer<T: Send + 'static>(
         &self,
         committer: &Committer,
-        act: impl Fn() -> Result<T, EngineError> + Send + Sync + 'static,
+        action: impl Fn() -> Result<T, EngineError> + Send + Sync + 'static,
     ) -> Option<Result<T, EngineError>> {
-        let (act, (reply, answer)) = (Arc::new(act), sync_channel(1));
+        let (action, (reply, receiver)) = (Arc::new(action), sync_channel(1));
         loop {
-            let (act, reply) = (Arc::clone(&act), reply.clone());
+            let (action, reply) = (Arc::clone(&action), reply.clone());
             let task = move || {
-                let done = act();
-                let failure = done.as_ref().err().cloned();
+                let result = action();
+                let failure = result.as_ref().err().cloned();
                 // The sweeper may have gone away.
-                let _ = reply.send(done);
+                let _ = reply.send(result);
                 failure.map_or(Ok(()), Err)
             };
-            match committer.take_turn(Box::new(task)) {
+            match committer.submit_task(Box::new(task)) {
                 Ok(()) => break,
-                Err(Refused::Full) if self.signal.wait(LOOK_EVERY) => {}
+                Err(EnqueueError::Full) if self.signal.wait(POLL_INTERVAL) => {}
                 Err(_) => return None,
             }
         }
         drop(reply);
         loop {
-            match answer.recv_timeout(LOOK_EVERY) {
-                Ok(done) => return Some(done),
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return Some(result),
                 Err(RecvTimeoutError::Timeout) if self.signal.wait(Duration::ZERO) => {}
                 Err(_) => return None,
             }
@@ -228,9 +236,9 @@ impl<E: Engine> SweeperThread<E> {
     }
 }
 
-enum Progress {
+enum SweepProgress {
     More,
-    AllGone,
+    Finished,
 }
 
 #[cfg(test)]

@@ -17,10 +17,10 @@ impl<J> Default for Fifo<J> {
 impl<J> Fifo<J> {
     /// Puts a job at the end, and gives its place.
     pub(crate) fn push(&mut self, job: J) -> u64 {
-        let place = self.next;
+        let ticket = self.next;
         self.next += 1;
-        self.jobs.insert(place, job);
-        place
+        self.jobs.insert(ticket, job);
+        ticket
     }
 
     /// Takes the first job, if it is one that `fits`.
@@ -34,8 +34,8 @@ impl<J> Fifo<J> {
     }
 
     /// Takes a job out of the queue. `None` where its turn has come before.
-    pub(crate) fn remove(&mut self, place: u64) -> Option<J> {
-        self.jobs.remove(&place)
+    pub(crate) fn remove(&mut self, ticket: u64) -> Option<J> {
+        self.jobs.remove(&ticket)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -52,17 +52,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_leaves_from_the_middle_and_the_others_keep_their_order() {
+    fn removal_from_the_middle_preserves_order() {
         let mut queue = Fifo::default();
-        let places: Vec<_> = ["a", "b", "c", "d"].into_iter().map(|job| queue.push(job)).collect();
-        assert_eq!(queue.remove(places[1]), Some("b"));
-        assert_eq!(queue.remove(places[1]), None, "it has left already");
+        let tickets: Vec<_> = ["a", "b", "c", "d"].into_iter().map(|job| queue.push(job)).collect();
+        assert_eq!(queue.remove(tickets[1]), Some("b"));
+        assert_eq!(queue.remove(tickets[1]), None, "it has left already");
         assert_eq!(queue.pop_if(|job| *job == "c"), None, "it is not the first");
         assert_eq!(
             std::iter::from_fn(|| queue.pop_if(|_| true)).collect::<Vec<_>>(),
             ["a", "c", "d"]
         );
-        assert_eq!(queue.remove(places[3]), None, "its turn has come");
+        assert_eq!(queue.remove(tickets[3]), None, "its turn has come");
         assert!(queue.is_empty());
     }
 }

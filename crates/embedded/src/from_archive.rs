@@ -12,13 +12,15 @@ use std::{
 
 use kvstore_storage::{
     BackupError, EngineError, LogRecord, OpenError, RestorePoint, RestoreSink,
-    permissions::give_to_owner,
+    permissions::chown_to_dir_owner,
 };
 use kvstore_types::Revision;
 
 use crate::{
-    config::{ChangesKept, EmbeddedConfig},
-    data_dir::{RestoreTarget, Restored, Tokens, identity::Lineage, open_errors::start_error},
+    config::{ChangeRetention, EmbeddedConfig},
+    data_dir::{
+        RestoreTarget, RestoredStore, TokenPolicy, identity::Lineage, open_errors::startup_error,
+    },
     durable::{
         DurableEngine,
         database::{decode_tip, stored_tip},
@@ -27,12 +29,12 @@ use crate::{
     engine::Engine as _,
     limits::{FLUSHES_MAX, RESTORED_REVISIONS_RANDOM_MAX},
     log::{
-        commit_record::{After, CommitRecord},
+        commit_record::{CommitRecord, NewState},
         wal::mark::AppliedPosition,
     },
-    tables::{
-        Table, Tables,
-        layout::{POSITION, Tip},
+    storage_engine::{
+        StorageEngine, Table,
+        layout::{POSITION_KEY, Tip},
     },
     write_back::{entry_cache::KeyState, write_set::WriteSet},
 };
@@ -48,7 +50,7 @@ pub struct ArchiveRestore<T> {
     root: PathBuf,
 }
 
-impl<T: Tables> ArchiveRestore<T> {
+impl<T: StorageEngine> ArchiveRestore<T> {
     pub(crate) fn new(root: &Path) -> Result<Self, OpenError> {
         Ok(Self { replay: None, target: RestoreTarget::begin::<T>(root)?, root: root.to_owned() })
     }
@@ -57,10 +59,14 @@ impl<T: Tables> ArchiveRestore<T> {
     ///
     /// # Errors
     /// The directory cannot be written or opened.
-    pub fn finish(self, point: &RestorePoint, tokens: Tokens) -> Result<Restored, BackupError> {
+    pub fn finish(
+        self,
+        point: &RestorePoint,
+        tokens: TokenPolicy,
+    ) -> Result<RestoredStore, BackupError> {
         let Self { replay, target, root } = self;
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
-        replay.map_or(Ok(()), Replay::finish).map_err(start_error)?;
+        replay.map_or(Ok(()), Replay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
         // The archive knows nothing of an earlier restore that was served without it. The random offset keeps the two stores apart.
         let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
@@ -75,15 +81,19 @@ impl<T: Tables> ArchiveRestore<T> {
         let end = AppliedPosition { record: point.record.number, position: point.position };
         let identity = target.finish(&point.store, end, &lineage).map_err(unwritable)?;
         let opened = open_once::<T>(&root);
-        give_to_owner(&root).map_err(|error| OpenError::Unusable {
+        chown_to_dir_owner(&root).map_err(|error| OpenError::Unusable {
             path: root.clone(),
             reason: error.to_string(),
         })?;
-        Ok(opened.map(|()| Restored { identity, position: point.position, access_document })?)
+        Ok(opened.map(|()| RestoredStore {
+            identity,
+            position: point.position,
+            access_document,
+        })?)
     }
 }
 
-impl<T: Tables> RestoreSink for ArchiveRestore<T> {
+impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
     fn begin(&mut self) -> io::Result<PathBuf> {
         self.replay = None;
         self.target.empty_database()?;
@@ -94,15 +104,15 @@ impl<T: Tables> RestoreSink for ArchiveRestore<T> {
         let replay = match &mut self.replay {
             Some(replay) => replay,
             None => {
-                let tables = T::open(
+                let storage = T::open(
                     &self.target.database(),
                     &self.target.directory(),
                     &EmbeddedConfig::new(&self.root),
                     None,
                 );
-                let tables = tables.map_err(io::Error::other)?;
-                let tip = stored_tip(&tables).map_err(io::Error::other)?;
-                self.replay.insert(Replay { tables, tip, batch: WriteSet::default() })
+                let storage = storage.map_err(io::Error::other)?;
+                let tip = stored_tip(&storage).map_err(io::Error::other)?;
+                self.replay.insert(Replay { storage, tip, batch: WriteSet::default() })
             }
         };
         if record.id.number != replay.tip.record.number + 1 {
@@ -117,15 +127,15 @@ impl<T: Tables> RestoreSink for ArchiveRestore<T> {
 
 /// The open storage engine, with the records that it has not received yet.
 struct Replay<T> {
-    tables: T,
+    storage: T,
     tip: Tip,
     batch: WriteSet,
 }
 
-impl<T: Tables> Replay<T> {
+impl<T: StorageEngine> Replay<T> {
     fn apply(
         &mut self,
-        LogRecord { id, heads, values, .. }: &LogRecord,
+        LogRecord { id, headers: heads, values, .. }: &LogRecord,
     ) -> Result<(), EngineError> {
         let record = if heads.is_empty() {
             CommitRecord {
@@ -140,7 +150,7 @@ impl<T: Tables> Replay<T> {
             Tip { position: record.position, record: *id, request_bytes: record.request_bytes };
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
-            let entry = if let After::Put(header, value) = &change.after {
+            let entry = if let NewState::Put(header, value) = &change.after {
                 Some((*header, value.clone()))
             } else {
                 None
@@ -151,16 +161,16 @@ impl<T: Tables> Replay<T> {
     }
 
     fn write_batch(&mut self) -> Result<(), EngineError> {
-        self.tables.wait_for_room();
-        self.tables.write(&std::mem::take(&mut self.batch))
+        self.storage.wait_for_capacity();
+        self.storage.write(&std::mem::take(&mut self.batch))
     }
 
     /// Makes all records durable. A flush can miss the last write if another flush was already running, so the result is checked.
     fn finish(mut self) -> Result<(), EngineError> {
         self.write_batch()?;
         for _ in 0..FLUSHES_MAX {
-            self.tables.flush(true)?;
-            if decode_tip(self.tables.get_flushed(Table::Meta, POSITION)?.as_deref())?.record
+            self.storage.flush(true)?;
+            if decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record
                 == self.tip.record
             {
                 return Ok(());
@@ -170,9 +180,9 @@ impl<T: Tables> Replay<T> {
     }
 }
 
-fn open_once<T: Tables>(root: &Path) -> Result<(), OpenError> {
+fn open_once<T: StorageEngine>(root: &Path) -> Result<(), OpenError> {
     let config = EmbeddedConfig {
-        changes_kept: ChangesKept { bytes: 0, age: Duration::ZERO },
+        change_retention: ChangeRetention { bytes: 0, age: Duration::ZERO },
         ..EmbeddedConfig::new(root)
     };
     DurableEngine::<T>::open(&config)?.flush().map_err(|error| OpenError::Other(error.to_string()))

@@ -1,7 +1,8 @@
-//! The embedded store, in which a process owns its data directory: alone, or as a node of a cluster.
+//! The embedded store, in which a process owns its data directory: alone, or as a node of a
+//! cluster.
 //!
-//! It implements [`kvstore_storage::Store`], and knows nothing of HTTP, settings or the command line. `open.rs` puts the parts together,
-//! and a storage engine implements [`Tables`].
+//! It implements [`kvstore_storage::Store`], and knows nothing of HTTP, settings or the command
+//! line. `open.rs` puts the parts together, and a storage engine implements [`StorageEngine`].
 
 mod checkpoint;
 mod clock_discipline;
@@ -30,19 +31,19 @@ mod rocksdb;
 mod slow_disk;
 mod state;
 mod stop_signal;
+mod storage_engine;
 mod store;
-mod store_time;
-mod tables;
+mod store_clock;
 mod watchdog;
 mod write_back;
 mod write_state;
 mod writer;
 
-pub use config::{ChangesKept, EmbeddedConfig};
-pub use data_dir::{Restored, Tokens, data_directory::DataDirectory};
+pub use config::{ChangeRetention, EmbeddedConfig};
+pub use data_dir::{RestoredStore, TokenPolicy, data_directory::DataDirectory};
 pub use engine::{
-    Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
-    RoleOfNode, WriteAvailability,
+    ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal,
+    ReadTier, ReclaimCounts, WriteAvailability,
 };
 pub use from_archive::ArchiveRestore;
 pub use limits::CHECK_MEMORY_MB;
@@ -50,10 +51,10 @@ pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    CheckLog, DATA_FORMAT, archive_names, archive_place, begin_restore, check_database,
-    check_embedded, holds_store, identify, last_record, last_write, open_embedded,
-    open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within,
-    read_position, restore_embedded, restore_point, trims_at_once,
+    CheckLog, DATA_FORMAT, archive_location, archive_names, begin_restore, check_database,
+    check_embedded, contains_store, identify, last_record, last_write, open_embedded,
+    open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_with_budget,
+    read_position, restore_embedded, restore_point, trims_synchronously,
 };
-pub use tables::{ReadMode, Span, Table, Tables};
+pub use storage_engine::{ReadMode, Span, StorageEngine, Table};
 pub use write_back::write_set::WriteSet;

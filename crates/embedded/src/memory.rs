@@ -8,27 +8,29 @@ mod tests;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_storage::{Allowance, Budget, EngineError, Held, Position, ValueShare};
+use kvstore_storage::{
+    Budget, EngineError, Position, Reserved, ResponseReservation, ValueReservation,
+};
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Timestamp, Value, WriteBatch, evaluate_restore, next_stamp,
 };
 use parking_lot::RwLock;
 
-use self::contents::{Contents, value_len};
+use self::contents::{MemoryContents, value_len};
 use crate::engine::{
     Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
 };
 
 #[derive(Debug, Default)]
 pub(crate) struct MemoryEngine {
-    contents: RwLock<Contents>,
+    contents: RwLock<MemoryContents>,
     budget: Budget,
 }
 
 impl MemoryEngine {
     /// One that takes what it reads out of a budget.
-    pub(crate) fn within(budget: Budget) -> Self {
+    pub(crate) fn with_budget(budget: Budget) -> Self {
         Self { budget, ..Self::default() }
     }
 }
@@ -49,23 +51,23 @@ impl Engine for MemoryEngine {
 
     fn reclaim(
         &self,
-        due: &[ExpiredEntry],
-        certain: Timestamp,
+        expired_entries: &[ExpiredEntry],
+        confirmed: Timestamp,
         proposed: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
         let mut contents = self.contents.write();
         let stamp = next_stamp(contents.position.stamp, proposed);
         let mut entries = 0;
-        for ExpiredEntry { key, revision, .. } in due {
-            let ended = |(header, _): &(Header, Value)| {
+        for ExpiredEntry { key, revision, .. } in expired_entries {
+            let is_expired = |(header, _): &(Header, Value)| {
                 header.revision == *revision && !header.is_live(stamp)
             };
-            if contents.entries.get(key).is_some_and(ended) {
+            if contents.entries.get(key).is_some_and(is_expired) {
                 contents.entries.remove(key);
                 entries += 1;
             }
         }
-        let requests = contents.records.remove_ended(certain);
+        let requests = contents.records.remove_expired(confirmed);
         if entries + requests > 0 {
             contents.position.stamp = stamp;
         }
@@ -84,15 +86,15 @@ impl Engine for MemoryEngine {
             .map(|item| contents.entries.get(&item.key).map(|(header, _)| *header))
             .collect();
         let Position { revision, stamp } = contents.position;
-        let done = evaluate_restore(batch, &current, revision, stamp, proposed);
-        for item in done.entries {
+        let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed);
+        for item in evaluation.entries {
             contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));
         }
-        contents.position = Position { revision: done.revision, stamp: done.stamp };
-        Ok(done.outcome)
+        contents.position = Position { revision: evaluation.revision, stamp: evaluation.stamp };
+        Ok(evaluation.outcome)
     }
 
-    fn due(
+    fn expired_entries(
         &self,
         after: Option<&ExpiredEntry>,
         now: Timestamp,
@@ -128,8 +130,8 @@ impl Engine for MemoryEngine {
         let Some(mut entry) = self.contents.read().get(key, projection, now) else {
             return Ok(None);
         };
-        let share = ValueShare::take(&self.budget, key, value_len(&entry))?;
-        entry.value = entry.value.map(|value| share.hold(value));
+        let reservation = ValueReservation::reserve(&self.budget, key, value_len(&entry))?;
+        entry.value = entry.value.map(|value| reservation.attach(value));
         Ok(Some(entry))
     }
 
@@ -151,16 +153,17 @@ impl Engine for MemoryEngine {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
-        let (contents, mut room) = (self.contents.read(), Allowance::of(&self.budget));
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+        let (contents, mut reservation) =
+            (self.contents.read(), ResponseReservation::new(&self.budget));
         let now = now.max(contents.position.stamp);
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
             let entry = contents.get(key, Projection::Full, now);
-            entry.as_ref().map_or(Ok(()), |entry| room.take(key, value_len(entry)))?;
+            entry.as_ref().map_or(Ok(()), |entry| reservation.reserve(key, value_len(entry)))?;
             entries.push(entry);
         }
-        Ok(room.hold(entries))
+        Ok(reservation.attach(entries))
     }
 
     fn read_range(
@@ -168,10 +171,11 @@ impl Engine for MemoryEngine {
         scan: &RangeQuery,
         now: Timestamp,
         _tier: ReadTier,
-    ) -> Result<Held<Page>, EngineError> {
-        let (contents, mut room) = (self.contents.read(), Allowance::of(&self.budget));
-        let page = contents.read_range(scan, now.max(contents.position.stamp), &mut room)?;
-        Ok(room.hold(page))
+    ) -> Result<Reserved<Page>, EngineError> {
+        let (contents, mut reservation) =
+            (self.contents.read(), ResponseReservation::new(&self.budget));
+        let page = contents.read_range(scan, now.max(contents.position.stamp), &mut reservation)?;
+        Ok(reservation.attach(page))
     }
 
     fn position(&self) -> Position {

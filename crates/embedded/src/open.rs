@@ -10,21 +10,21 @@ use kvstore_types::{Revision, Timestamp};
 use crate::{
     config::EmbeddedConfig,
     data_dir::{
-        self, Restored, Tokens,
-        identity::{Lineage, Owner, check_identity, restored_at},
+        self, RestoredStore, TokenPolicy,
+        identity::{DirectoryOwner, Lineage, check_identity, restored_at},
     },
     durable::{DurableEngine, read_only},
     engine::Engine,
     from_archive::ArchiveRestore,
-    log::{archive_hold, wal::RecordId},
+    log::{archive_retention, wal::RecordId},
     memory::MemoryEngine,
-    rocksdb::{RocksEngine, RocksTables},
-    store::Embedded,
-    tables::Tables,
+    rocksdb::{RocksEngine, RocksStorage},
+    storage_engine::StorageEngine,
+    store::EmbeddedStore,
 };
 pub use crate::{
     data_dir::{data_directory::identify, identity::DATA_FORMAT},
-    disk::file_system::trims_at_once,
+    disk::file_system::trims_synchronously,
     rocksdb::{CheckLog, check_database, check_embedded},
 };
 
@@ -36,16 +36,16 @@ pub fn open_embedded(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    open_embedded_on::<RocksTables>(config, clock)
+    open_embedded_on::<RocksStorage>(config, clock)
 }
 
 /// The same on the tables of any storage engine.
-pub fn open_embedded_on<T: Tables>(
+pub fn open_embedded_on<T: StorageEngine>(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
 ) -> Result<Arc<dyn Store>, OpenError> {
     let engine = DurableEngine::<T>::open(config)?;
-    let store = Embedded::start(engine, clock, config.reclaim_every)
+    let store = EmbeddedStore::start(engine, clock, config.reclaim_interval)
         .map_err(|error| OpenError::Other(error.to_string()))?;
     Ok(store)
 }
@@ -58,7 +58,7 @@ pub fn open_memory(
     clock: Arc<dyn Clock>,
     reclaim_every: Option<Duration>,
 ) -> std::io::Result<Arc<dyn Store>> {
-    let store = Embedded::start(MemoryEngine::default(), clock, reclaim_every)?;
+    let store = EmbeddedStore::start(MemoryEngine::default(), clock, reclaim_every)?;
     Ok(store)
 }
 
@@ -66,11 +66,11 @@ pub fn open_memory(
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn open_memory_within(
+pub fn open_memory_with_budget(
     budget: Budget,
     clock: Arc<dyn Clock>,
 ) -> std::io::Result<Arc<dyn Store>> {
-    let store = Embedded::start(MemoryEngine::within(budget), clock, None)?;
+    let store = EmbeddedStore::start(MemoryEngine::with_budget(budget), clock, None)?;
     Ok(store)
 }
 
@@ -88,7 +88,7 @@ pub fn open_engine(config: &EmbeddedConfig) -> Result<Arc<dyn Engine>, OpenError
 /// # Errors
 /// See [`OpenError`].
 pub fn read_position(database: &Path) -> Result<Position, OpenError> {
-    Ok(read_only::reached::<RocksTables>(database)?.position)
+    Ok(read_only::applied_position::<RocksStorage>(database)?.position)
 }
 
 /// Makes a data directory from a backup. `progress` is told the bytes of each piece. Blocks.
@@ -98,38 +98,41 @@ pub fn read_position(database: &Path) -> Result<Position, OpenError> {
 pub fn restore_embedded(
     backup: &BackupDir,
     data_dir: &Path,
-    tokens: Tokens,
+    tokens: TokenPolicy,
     progress: &mut dyn FnMut(u64),
-) -> Result<Restored, BackupError> {
-    let target = data_dir::RestoreTarget::begin::<RocksTables>(data_dir)?;
-    let reached = read_only::reached::<RocksTables>(&backup.files()).map_err(damaged_backup)?;
-    let position = reached.position;
+) -> Result<RestoredStore, BackupError> {
+    let target = data_dir::RestoreTarget::begin::<RocksStorage>(data_dir)?;
+    let end = read_only::applied_position::<RocksStorage>(&backup.data_dir())
+        .map_err(corrupt_backup_error)?;
+    let position = end.position;
     if position.revision < backup.manifest().revision() {
-        let (found, promised) = (position.revision, backup.manifest().revision());
-        return Err(BackupError::Damaged(format!(
-            "it ends at revision {found}, and was written with {promised}"
+        let (found, expected) = (position.revision, backup.manifest().revision());
+        return Err(BackupError::Corrupt(format!(
+            "it ends at revision {found}, and was written with {expected}"
         )));
     }
     backup.copy_to(&target.database(), progress)?;
-    let access_document = read_only::access_document::<RocksTables>(&target.database())?;
+    let access_document = read_only::access_document::<RocksStorage>(&target.database())?;
     let identity = target
-        .finish(&backup.manifest().identity, reached, &Lineage { tokens, ..Lineage::default() })
+        .finish(&backup.manifest().identity, end, &Lineage { tokens, ..Lineage::default() })
         .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
-    Ok(Restored { identity, position, access_document })
+    Ok(RestoredStore { identity, position, access_document })
 }
 
 /// Begins to make a data directory from an archive. Blocks.
 ///
 /// # Errors
 /// The directory holds data, is in use, or can't be written.
-pub fn begin_restore(data_dir: &Path) -> Result<ArchiveRestore<impl Tables + use<>>, OpenError> {
-    ArchiveRestore::<RocksTables>::new(data_dir)
+pub fn begin_restore(
+    data_dir: &Path,
+) -> Result<ArchiveRestore<impl StorageEngine + use<>>, OpenError> {
+    ArchiveRestore::<RocksStorage>::new(data_dir)
 }
 
 /// Whether a directory holds a store that is in use, or was ever written to. Blocks.
 #[must_use]
-pub fn holds_store(data_dir: &Path) -> bool {
-    data_dir::holds_store::<RocksTables>(data_dir)
+pub fn contains_store(data_dir: &Path) -> bool {
+    data_dir::contains_store::<RocksStorage>(data_dir)
 }
 
 /// The names that the store of a single node, and those that it was made from, have in an archive. None without a store. Blocks.
@@ -146,10 +149,10 @@ pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
     check_identity(
         data_dir,
         &std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?,
-        Some(Owner::Node),
+        Some(DirectoryOwner::Standalone),
     )
     .ok()?;
-    read_only::last_record::<RocksTables>(data_dir)
+    read_only::last_record::<RocksStorage>(data_dir)
 }
 
 /// The record and revision to which a store was restored from an archive, and the history that the restore left behind. Blocks.
@@ -164,21 +167,21 @@ pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
 
 /// The place in which the store of a data directory is archived. Blocks.
 #[must_use]
-pub fn archive_place(data_dir: &Path) -> Option<String> {
-    archive_hold::read(data_dir).map(|note| note.place)
+pub fn archive_location(data_dir: &Path) -> Option<String> {
+    archive_retention::read(data_dir).map(|progress| progress.location)
 }
 
 /// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing
 /// is changed. Blocks.
 #[must_use]
 pub fn last_write(data_dir: &Path) -> Option<Timestamp> {
-    read_only::last_write::<RocksTables>(data_dir)
+    read_only::last_write::<RocksStorage>(data_dir)
 }
 
 /// A damaged database in a backup is a damaged backup.
-fn damaged_backup(error: OpenError) -> BackupError {
+fn corrupt_backup_error(error: OpenError) -> BackupError {
     match error {
-        OpenError::Damaged(reason) | OpenError::Other(reason) => BackupError::Damaged(reason),
+        OpenError::Corrupt(reason) | OpenError::Other(reason) => BackupError::Corrupt(reason),
         error => error.into(),
     }
 }

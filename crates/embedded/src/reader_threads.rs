@@ -26,11 +26,11 @@ use crate::fifo::Fifo;
 type Job = Box<dyn FnOnce() -> u64 + Send>;
 
 /// What a thread may have read and go on. A page of many small entries takes less: a walk through the data stays on one thread.
-const LARGE_BYTES: u64 = 4 << 20;
+const LARGE_READ_BYTES: u64 = 4 << 20;
 /// Reads that are served newest first for each one that was given up.
 const LIFO_READS_PER_ABANDONED: usize = 4;
 /// One turn in so many goes to the oldest read all the same, so that a patient caller does not starve.
-const FIFO_TURN: usize = 16;
+const FIFO_INTERVAL: usize = 16;
 
 /// A bounded number of threads, and the queue before them.
 pub(crate) struct ReaderThreads(Arc<PoolState>);
@@ -49,7 +49,7 @@ struct ReadQueue {
     waking: bool,
     /// Reads still to be served newest first.
     lifo_reads: usize,
-    turn: usize,
+    dequeue_count: usize,
     stopped: bool,
 }
 
@@ -69,24 +69,24 @@ impl ReaderThreads {
         size: fn(&T) -> u64,
         read: impl FnOnce() -> Result<T, EngineError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, result) = oneshot::channel();
         let job = move || {
             if reply.is_closed() {
                 return 0;
             }
-            let done = read();
-            let bytes = done.as_ref().map_or(0, size);
+            let outcome = read();
+            let bytes = outcome.as_ref().map_or(0, size);
             // Whoever asked may have gone away meanwhile.
-            let _ = reply.send(done);
+            let _ = reply.send(outcome);
             bytes
         };
-        let mut place = QueueSlot { shared: &self.0, number: Some(self.0.queue(Box::new(job))?) };
-        let answered = timeout(Duration::from_millis(READ_WAIT_MS_MAX), answer).await;
-        if answered.is_ok() {
-            place.number = None;
+        let mut slot = QueueSlot { shared: &self.0, number: Some(self.0.queue(Box::new(job))?) };
+        let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
+        if received.is_ok() {
+            slot.number = None;
         }
-        match answered {
-            Ok(Ok(done)) => done.map_err(StoreError::from),
+        match received {
+            Ok(Ok(outcome)) => outcome.map_err(StoreError::from),
             Ok(Err(_)) => Err(StoreError::Read("the read broke off".into())),
             Err(_) => Err(Reason::ReadTimeout.into()),
         }
@@ -128,8 +128,8 @@ impl ReadQueue {
     }
 
     fn next(&mut self) -> Option<Job> {
-        self.turn = (self.turn + 1) % FIFO_TURN;
-        let is_lifo = self.lifo_reads > 0 && self.turn > 0;
+        self.dequeue_count = (self.dequeue_count + 1) % FIFO_INTERVAL;
+        let is_lifo = self.lifo_reads > 0 && self.dequeue_count > 0;
         self.lifo_reads = self.lifo_reads.saturating_sub(1);
         if is_lifo { self.jobs.pop_newest() } else { self.jobs.pop_if(|_| true) }
     }
@@ -151,24 +151,24 @@ impl PoolState {
         if state.jobs.len() >= READ_QUEUE_MAX {
             return Err(Reason::ReadQueueFull.into());
         }
-        let place = state.jobs.push(job);
+        let ticket = state.jobs.push(job);
         let sleeper = state.wake();
         drop(state);
         if let Some(sleeper) = sleeper {
             sleeper.notify_one();
         }
-        Ok(place)
+        Ok(ticket)
     }
 
     fn start_thread(self: &Arc<Self>, name: String) -> std::io::Result<()> {
         let shared = Arc::clone(self);
         std::thread::Builder::new()
             .name(name.clone())
-            .spawn(move || shared.work_off(name))
+            .spawn(move || shared.run_worker(name))
             .map(drop)
     }
 
-    fn work_off(self: &Arc<Self>, name: String) {
+    fn run_worker(self: &Arc<Self>, name: String) {
         let wake = Arc::new(Condvar::new());
         let mut state = self.state.lock();
         while !state.stopped {
@@ -181,7 +181,7 @@ impl PoolState {
                 // A panic is the caller's, who sees the read break off; the thread goes on.
                 let bytes =
                     std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
-                if bytes > LARGE_BYTES && self.start_thread(name.clone()).is_ok() {
+                if bytes > LARGE_READ_BYTES && self.start_thread(name.clone()).is_ok() {
                     return;
                 }
                 state = self.state.lock();
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_read_that_panics_is_an_error_and_the_thread_goes_on() {
+    async fn panicking_read_returns_error_and_thread_survives() {
         let readers = ReaderThreads::start("test", 1).expect("a thread");
         let broken = readers
             .run(|_| 0, || -> Result<(), EngineError> { panic!("a read that panics") })
@@ -211,12 +211,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thread_that_read_a_large_answer_ends_with_what_its_allocator_keeps() {
+    async fn thread_is_replaced_after_a_large_read() {
         let readers = ReaderThreads::start("test", 1).expect("a thread");
         let read = |size: fn(&_) -> u64| readers.run(size, || Ok(std::thread::current().id()));
-        let first = read(|_| LARGE_BYTES).await.expect("an answer");
+        let first = read(|_| LARGE_READ_BYTES).await.expect("an answer");
         assert_eq!(
-            read(|_| LARGE_BYTES + 1).await.expect("an answer"),
+            read(|_| LARGE_READ_BYTES + 1).await.expect("an answer"),
             first,
             "it goes on after what is not large"
         );
@@ -224,17 +224,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn as_many_reads_as_there_are_threads_wait_for_the_disk_at_once() {
+    async fn all_threads_read_concurrently() {
         const THREADS: usize = 4;
         let readers = ReaderThreads::start("test", THREADS).expect("threads");
         for _ in 0..100 {
-            let together = Arc::new(std::sync::Barrier::new(THREADS));
+            let barrier = Arc::new(std::sync::Barrier::new(THREADS));
             let one = || {
-                let together = Arc::clone(&together);
+                let barrier = Arc::clone(&barrier);
                 readers.run(
                     |_| 0,
                     move || {
-                        together.wait();
+                        barrier.wait();
                         Ok(())
                     },
                 )
@@ -252,39 +252,39 @@ mod tests {
     fn simulate(clients: usize, patience: usize) -> (f64, usize) {
         const TICKS: usize = 6_000;
         let (mut queue, mut at_disk) = (ReadQueue::default(), std::collections::VecDeque::new());
-        let ask = |queue: &mut ReadQueue, client: usize, now: usize| {
+        let submit = |queue: &mut ReadQueue, client: usize, now: usize| {
             (queue.jobs.push(Box::new(move || client as u64)), now)
         };
         let age = |client| (clients - client) * clients.min(patience) / clients;
-        let mut asked: Vec<_> =
-            (0..clients).map(|client| ask(&mut queue, client, patience - age(client))).collect();
+        let mut pending: Vec<_> =
+            (0..clients).map(|client| submit(&mut queue, client, patience - age(client))).collect();
         let (mut in_time, mut longest) = (0, 0);
         for now in patience..patience + TICKS {
-            for (client, read) in asked
+            for (client, read) in pending
                 .iter_mut()
                 .enumerate()
                 .skip(1)
                 .filter(|(_, (_, since))| now - since >= patience)
             {
                 queue.abandon(read.0);
-                *read = ask(&mut queue, client, now);
+                *read = submit(&mut queue, client, now);
             }
             let client = queue.next().expect("an overloaded disk")() as usize;
-            at_disk.push_back((client, asked[client]));
+            at_disk.push_back((client, pending[client]));
             if at_disk.len() > 16
                 && let Some((client, (_, since))) =
-                    at_disk.pop_front().filter(|(client, read)| asked[*client] == *read)
+                    at_disk.pop_front().filter(|(client, read)| pending[*client] == *read)
             {
                 (in_time, longest) = (in_time + 1, longest.max(now - since));
-                asked[client] = ask(&mut queue, client, now);
+                pending[client] = submit(&mut queue, client, now);
             }
-            longest = longest.max(now - asked[0].1);
+            longest = longest.max(now - pending[0].1);
         }
         (f64::from(in_time) / TICKS as f64, longest)
     }
 
     #[test]
-    fn an_overloaded_disk_does_not_read_for_callers_that_are_about_to_give_up() {
+    fn adaptive_lifo_keeps_goodput_high_under_overload() {
         for clients in [220, 300, 800] {
             let (goodput, longest) = simulate(clients, 200);
             assert!(
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_is_overload_and_whoever_went_away_is_not_read_for() {
+    async fn full_queue_rejects_reads_and_canceled_reads_are_dropped() {
         let readers = ReaderThreads::start("test", 1).expect("a thread");
         let (started, has_started) = mpsc::channel();
         let (release, released) = mpsc::channel::<()>();
@@ -325,10 +325,10 @@ mod tests {
         for one in &mut waiting {
             assert!(futures_util::poll!(one).is_pending());
         }
-        let refused = readers.run(|_| 0, || Ok(())).await;
+        let rejected = readers.run(|_| 0, || Ok(())).await;
         assert!(
-            matches!(&refused, Err(error) if error.refused_for() == Some(Reason::ReadQueueFull)),
-            "{refused:?}"
+            matches!(&rejected, Err(error) if error.rejection_reason() == Some(Reason::ReadQueueFull)),
+            "{rejected:?}"
         );
         // Whoever waits goes away: its reads must not be made, nor held until their turn comes.
         drop(waiting);
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(readers.0.state.lock().jobs.len(), 0, "it has no place in the queue");
         release.send(()).expect("the read waits");
         block.await.expect("the first read ends");
-        let answer = timeout(Duration::from_secs(10), readers.run(|_| 0, || Ok(7))).await;
-        assert_eq!(answer.expect("an answer in time").expect("an answer"), 7);
+        let result = timeout(Duration::from_secs(10), readers.run(|_| 0, || Ok(7))).await;
+        assert_eq!(result.expect("an answer in time").expect("an answer"), 7);
     }
 }

@@ -1,14 +1,15 @@
-//! `Reads`: reading an engine from async tasks: the entry cache and what the engine has in memory on the async worker, then the disk on a
-//! thread of a pool.
+//! `EngineReader`: reading an engine from async tasks: the entry cache and what the engine has in
+//! memory on the async worker, then the disk on a thread of a pool.
 //!
-//! It must not know who writes, nor what time it is: each read is given the store time that expiry follows.
+//! It must not know who writes, nor what time it is: each read is given the store time that expiry
+//! follows.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, StoreError};
+use kvstore_storage::{Checkpoint, EngineError, NO_CHANGE_FEED, Reserved, StoreError};
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
     WriteBatch,
@@ -18,14 +19,14 @@ use crate::{
     checkpoint,
     engine::{Engine, PrefetchedHeaders, ReadTier},
     limits::{
-        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, NEAR_ENTRIES_MAX, READ_THREADS, SCAN_THREADS,
+        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, READ_THREADS, SCAN_THREADS,
     },
-    log::change_feed::{Found, Woken},
+    log::change_feed::{MatchingRecords, Wakeup},
     memory_hit_rate::MemoryHitRate,
     reader_threads::ReaderThreads,
 };
 
-pub struct Reads<E: Engine> {
+pub struct EngineReader<E: Engine> {
     engine: Arc<E>,
     /// For single keys, and for pages, which hold more memory each.
     reads: ReaderThreads,
@@ -39,7 +40,7 @@ pub struct Reads<E: Engine> {
     scan_hits: MemoryHitRate,
 }
 
-impl<E: Engine> Reads<E> {
+impl<E: Engine> EngineReader<E> {
     pub fn start(engine: Arc<E>) -> std::io::Result<Self> {
         let (reads, scans) = (
             ReaderThreads::start("reader", READ_THREADS)?,
@@ -57,7 +58,7 @@ impl<E: Engine> Reads<E> {
         read: impl Fn(ReadTier) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
         match read(ReadTier::Cache) {
-            Err(EngineError::WouldBlock) => ask(&self.read_hits, || read(ReadTier::Memory)),
+            Err(EngineError::WouldBlock) => try_memory(&self.read_hits, || read(ReadTier::Memory)),
             cached => cached,
         }
     }
@@ -73,16 +74,16 @@ impl<E: Engine> Reads<E> {
     }
 
     /// What the committer would have to read, loaded by the request's own task.
-    pub(crate) async fn headers(
+    pub(crate) async fn prefetch(
         &self,
         batch: &Arc<WriteBatch>,
     ) -> Result<PrefetchedHeaders, StoreError> {
-        let near = if batch.items().len() <= NEAR_ENTRIES_MAX {
+        let from_memory = if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
             self.read_from_memory(|tier| self.engine.prefetch(batch, tier))
         } else {
             Err(EngineError::WouldBlock)
         };
-        match near {
+        match from_memory {
             Err(EngineError::WouldBlock) => {
                 let batch = Arc::clone(batch);
                 self.read_from_disk(&self.reads, prefetched_bytes, move |engine| {
@@ -90,7 +91,7 @@ impl<E: Engine> Reads<E> {
                 })
                 .await
             }
-            near => near.map_err(StoreError::from),
+            from_memory => from_memory.map_err(StoreError::from),
         }
     }
 
@@ -111,7 +112,7 @@ impl<E: Engine> Reads<E> {
                 })
                 .await
             }
-            near => near.map_err(StoreError::from),
+            from_memory => from_memory.map_err(StoreError::from),
         }
     }
 
@@ -120,10 +121,10 @@ impl<E: Engine> Reads<E> {
         &self,
         mut keys: &[&str],
         now: impl Fn() -> Timestamp,
-        show: &mut kvstore_storage::ShowValue<'_>,
+        show: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
-        while let Some(shown) = self.engine.show_cached(keys, now(), show) {
-            let Some([key, rest @ ..]) = keys.get(shown..) else { break };
+        while let Some(visited) = self.engine.visit_cached(keys, now(), show) {
+            let Some([key, rest @ ..]) = keys.get(visited..) else { break };
             let entry = match Key::new(key) {
                 Ok(key) => self.read(&key, Projection::Full, now()).await?,
                 Err(_) => None,
@@ -140,20 +141,20 @@ impl<E: Engine> Reads<E> {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
-        if keys.len() <= NEAR_ENTRIES_MAX {
-            let near = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
-                Err(EngineError::WouldBlock) => ask(&self.many_hits, || {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+        if keys.len() <= INLINE_READ_ENTRIES_MAX {
+            let from_memory = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
+                Err(EngineError::WouldBlock) => try_memory(&self.many_hits, || {
                     self.engine.get_many_from_memory(keys, now, ReadTier::Memory)
                 }),
                 cached => cached,
             };
-            if !matches!(near, Err(EngineError::WouldBlock)) {
-                return near.map_err(StoreError::from);
+            if !matches!(from_memory, Err(EngineError::WouldBlock)) {
+                return from_memory.map_err(StoreError::from);
             }
         }
         let keys = keys.to_vec();
-        self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now))
+        self.read_from_disk(&self.scans, reserved_bytes, move |engine| engine.get_many(&keys, now))
             .await
     }
 
@@ -161,28 +162,28 @@ impl<E: Engine> Reads<E> {
         &self,
         scan: &RangeQuery,
         now: Timestamp,
-    ) -> Result<Held<Page>, StoreError> {
-        let near = if scan.limit <= NEAR_ENTRIES_MAX {
-            ask(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
+    ) -> Result<Reserved<Page>, StoreError> {
+        let from_memory = if scan.limit <= INLINE_READ_ENTRIES_MAX {
+            try_memory(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
         } else {
             Err(EngineError::WouldBlock)
         };
-        match near {
+        match from_memory {
             Err(EngineError::WouldBlock) => {
                 let scan = scan.clone();
-                self.read_from_disk(&self.scans, held_bytes, move |engine| {
+                self.read_from_disk(&self.scans, reserved_bytes, move |engine| {
                     engine.read_range(&scan, now, ReadTier::Disk)
                 })
                 .await
             }
-            near => near.map_err(StoreError::from),
+            from_memory => from_memory.map_err(StoreError::from),
         }
     }
 
     pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        checkpoint::check_room(&*self.engine)?;
+        checkpoint::check_disk_space(&*self.engine)?;
         let engine = Arc::clone(&self.engine);
-        tokio::task::spawn_blocking(move || checkpoint::make(&*engine))
+        tokio::task::spawn_blocking(move || checkpoint::create(&*engine))
             .await
             .map_err(|error| StoreError::Checkpoint(error.to_string()))?
     }
@@ -191,38 +192,38 @@ impl<E: Engine> Reads<E> {
         &self,
         mut query: FeedQuery,
         wait: Duration,
-    ) -> Result<Held<FeedPage>, StoreError> {
-        let changes = self.engine.change_feed().ok_or(NO_CHANGES)?;
+    ) -> Result<Reserved<FeedPage>, StoreError> {
+        let changes = self.engine.change_feed().ok_or(NO_CHANGE_FEED)?;
         let deadline = tokio::time::Instant::now() + wait;
-        let search = Search {
+        let search = SearchLimits {
             end: changes.end().record,
             until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX),
         };
-        let mut found = Found::default();
+        let mut matches = MatchingRecords::default();
         loop {
-            let mut page = match changes.read(&query, &found, ReadTier::Memory) {
+            let mut page = match changes.read(&query, &matches, ReadTier::Memory) {
                 Err(EngineError::WouldBlock) => {
-                    let (changes, query, found) =
-                        (Arc::clone(&changes), query.clone(), found.clone());
-                    self.read_from_disk(&self.changes, held_bytes, move |_| {
-                        changes.read(&query, &found, ReadTier::Disk)
+                    let (changes, query, matches) =
+                        (Arc::clone(&changes), query.clone(), matches.clone());
+                    self.read_from_disk(&self.changes, reserved_bytes, move |_| {
+                        changes.read(&query, &matches, ReadTier::Disk)
                     })
                     .await?
                 }
-                near => near?,
+                from_memory => from_memory?,
             };
             if !page.value.events.is_empty() || search.is_over(&page.value.next, deadline.into()) {
                 return Ok(page);
             }
             query.after = page.value.next;
             let Some(mut waiting) = changes.wait(&query) else { continue };
-            match waiting.until(deadline).await {
-                Ok(Woken { after, turn }) => {
+            match waiting.wait_until(deadline).await {
+                Ok(Wakeup { after, read_at: turn }) => {
                     query.after = after;
                     if turn > Instant::now() {
                         tokio::time::sleep_until(turn.into()).await;
                     }
-                    found = waiting.found();
+                    matches = waiting.matches();
                 }
                 Err(end) => {
                     page.value.next = end;
@@ -245,14 +246,14 @@ impl<E: Engine> Reads<E> {
 }
 
 /// A listener's search through changes that are not for it.
-struct Search {
+struct SearchLimits {
     /// The last record when it began.
     end: u64,
     /// A listener that is far behind has an answer then, which moves its cursor on.
     until: Instant,
 }
 
-impl Search {
+impl SearchLimits {
     /// Whether there was nothing up to this place is an answer: before the end only once it took long, and after that once the listener
     /// does not wait any more.
     fn is_over(&self, next: &FeedCursor, deadline: Instant) -> bool {
@@ -270,20 +271,20 @@ fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
     read.values.values().map(|value| value.len() as u64 * 3).sum()
 }
 
-fn held_bytes<T>(read: &Held<T>) -> u64 {
-    read.share.bytes()
+fn reserved_bytes<T>(read: &Reserved<T>) -> u64 {
+    read.reservation.bytes()
 }
 
-fn ask<T>(
-    near: &MemoryHitRate,
+fn try_memory<T>(
+    hit_rate: &MemoryHitRate,
     read: impl FnOnce() -> Result<T, EngineError>,
 ) -> Result<T, EngineError> {
-    if !near.is_worth_asking() {
+    if !hit_rate.should_try_memory() {
         return Err(EngineError::WouldBlock);
     }
-    let answer = read();
-    near.note(!matches!(answer, Err(EngineError::WouldBlock)));
-    answer
+    let result = read();
+    hit_rate.record(!matches!(result, Err(EngineError::WouldBlock)));
+    result
 }
 
 #[cfg(test)]
@@ -292,10 +293,10 @@ mod tests {
 
     /// One that was 66 seconds behind had no answer before its client gave up, and began again from the same place.
     #[test]
-    fn a_search_through_the_changes_of_others_has_an_end() {
+    fn scan_of_non_matching_changes_is_time_limited() {
         let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3_600));
         let at = |record| FeedCursor { record, ..FeedCursor::default() };
-        let search = |until| Search { end: 9, until };
+        let search = |until| SearchLimits { end: 9, until };
         assert!(search(now).is_over(&at(8), later), "it took long, and the listener would wait");
         assert!(!search(later).is_over(&at(8), now), "there may be something before the end");
         assert!(

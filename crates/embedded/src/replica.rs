@@ -9,12 +9,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     engine::Engine,
-    log::{archive_hold::HeldLog, commit_record::CommitRecord, wal::RecordId},
+    log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
 };
 
 /// The node that a copy was made by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CopyOrigin {
+pub enum SnapshotOrigin {
     /// Its files are this node's tables: damage in them is damage here.
     ThisNode,
     OtherNode,
@@ -26,7 +26,7 @@ pub trait Replica: Engine {
     fn applied(&self) -> RecordId;
 
     /// A record that changes nothing where it is applied next.
-    fn unchanged(&self) -> CommitRecord;
+    fn noop_record(&self) -> CommitRecord;
 
     /// Applies the next record. Where the disk has no room for it, it waits.
     ///
@@ -50,7 +50,11 @@ pub trait Replica: Engine {
     ///
     /// # Errors
     /// It can't be opened.
-    fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError>;
+    fn inspect_snapshot(
+        &self,
+        snapshot: &Path,
+        name: &str,
+    ) -> Result<(RecordId, Option<Bytes>), EngineError>;
 
     /// Reads all of a copy, and compares its checksums. Blocks until that is done or cancelled.
     ///
@@ -58,20 +62,20 @@ pub trait Replica: Engine {
     /// It is damaged or can't be read, or the check was cancelled.
     fn verify(
         &self,
-        copy: &Path,
-        origin: CopyOrigin,
+        snapshot: &Path,
+        origin: SnapshotOrigin,
         cancel: &CancellationToken,
     ) -> Result<(), EngineError>;
 
     /// The free space below which only deletes are taken.
-    fn floor_bytes(&self) -> u64;
+    fn min_free_bytes(&self) -> u64;
 
     /// The log that the archive lacks, where there is one.
-    fn held_for_archive(&self) -> Option<HeldLog>;
+    fn retained_for_archive(&self) -> Option<RetainedLog>;
 
     /// Takes over a copy of another node's contents, which lies in the data directory.
     ///
     /// # Errors
     /// It can't be opened, or the switch can't be saved.
-    fn install(&self, copy: &Path) -> Result<(), EngineError>;
+    fn install(&self, snapshot: &Path) -> Result<(), EngineError>;
 }

@@ -1,49 +1,52 @@
 //! The interface between the engine and `kvstore-cluster`. No other crate should use this module.
 //!
-//! A cluster node runs the same engine as a single node, but replaces the local commit log with a replicated one:
+//! A cluster node runs the same engine as a single node, but replaces the local commit log with a
+//! replicated one:
 //!
 //! 1. The node opens a [`RocksEngine`] with `open_member` and supplies its own [`CommitLog`].
-//! 2. On the leader, a [`Writer`] evaluates each group of writes and passes the resulting [`CommitRecord`] to that log.
-//! 3. Every node applies committed records through [`Replica`] and serves clients through [`Reads`].
+//! 2. On the leader, a [`Writer`] evaluates each group of writes and passes the resulting
+//!    [`CommitRecord`] to that log.
+//! 3. Every node applies committed records through [`Replica`] and serves clients through
+//!    [`EngineReader`].
 
 // Opening the engine, applying committed records, and serving reads and writes.
 pub use crate::{
-    durable::LogOf,
-    reads::Reads,
-    replica::{CopyOrigin, Replica},
+    durable::OpenLogParams,
+    reads::EngineReader,
+    replica::{Replica, SnapshotOrigin},
     rocksdb::RocksEngine,
     state::State,
-    store_time::StoreTime,
+    store_clock::StoreClock,
     writer::Writer,
 };
 
 // The commit log that the cluster implements, its records, and how the change feed and the archive use it.
 pub use crate::log::{
     CommitLog,
-    archive_hold::HeldLog,
+    archive_retention::RetainedLog,
     change_feed::{
-        Found,
+        MatchingRecords,
         history::{History, HistoryReader},
     },
-    commit_record::{After, CommitRecord, KeyChange},
+    commit_record::{CommitRecord, KeyChange, NewState},
 };
 
 // The write-ahead log. The Raft log is stored in the same file format.
 pub use crate::log::wal::{
-    AppendError, ClosedSegment, LogFigures, LogOffset, LogReader, Record, Recovery, WriteAheadLog,
-    mark::{ACCEPT, AppliedPosition, HighWaterMark, Marked},
+    AppendError, ClosedSegment, LogOffset, LogReader, LogStats, Record, Recovery, WriteAheadLog,
+    mark::{ACCEPT_LOSS_FILE, AppliedPosition, HighWaterMark, StoredHighWaterMark},
 };
 
 // The data directory, disk space, and shared limits.
 pub use crate::{
-    data_dir::{RAFT, identity::cluster_name, new_id},
+    data_dir::{RAFT_DIR, identity::cluster_name, new_id},
     disk::{free_space::bytes_to_free, small_files::write_atomically},
     limits::{CLOSE_MS_MAX, RESTORED_REVISIONS_SKIPPED},
 };
 
 /// The amounts of disk space that the engine reserves.
 pub mod reserve {
-    pub use crate::disk::reserve::{RUNNING_BYTES, START_BYTES};
+    pub use crate::disk::reserve::{RUNNING_BYTES, STARTUP_BYTES};
 }
 
 /// Deliberate bugs that the fault tests must detect. They exist only in builds with the `mutants` feature.

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kvstore_storage::{EngineError, Held, Position};
+use kvstore_storage::{EngineError, Position, Reserved};
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
     WriteBatch,
@@ -26,7 +26,7 @@ pub(crate) struct SlowDisk {
     inner: MemoryEngine,
     disk: Arc<Mutex<()>>,
     /// Gets a permit for each group that has begun.
-    begun: Arc<Semaphore>,
+    started: Arc<Semaphore>,
 }
 
 impl Default for SlowDisk {
@@ -34,7 +34,7 @@ impl Default for SlowDisk {
         Self {
             inner: MemoryEngine::default(),
             disk: Arc::default(),
-            begun: Arc::new(Semaphore::new(0)),
+            started: Arc::new(Semaphore::new(0)),
         }
     }
 }
@@ -45,34 +45,34 @@ impl SlowDisk {
         Arc::clone(&self.disk)
     }
 
-    /// For [`has_begun`].
-    pub(crate) fn begun(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.begun)
+    /// For [`wait_for_group_start`].
+    pub(crate) fn started(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.started)
     }
 }
 
 /// Waits for the next group to begin.
-pub(crate) async fn has_begun(groups: &Semaphore) {
-    let begun = timeout(Duration::from_secs(60), groups.acquire()).await;
-    begun.expect("a group begins in time").expect("the semaphore stays open").forget();
+pub(crate) async fn wait_for_group_start(groups: &Semaphore) {
+    let started = timeout(Duration::from_secs(60), groups.acquire()).await;
+    started.expect("a group begins in time").expect("the semaphore stays open").forget();
 }
 
 #[rustfmt::skip]
 impl Engine for SlowDisk {
     fn name(&self) -> &'static str { "slow disk" }
     fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
-        self.begun.add_permits(1);
+        self.started.add_permits(1);
         let _disk = self.disk.blocking_lock();
         self.inner.apply(group, proposed)
     }
-    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> { self.inner.reclaim(due, certain, proposed) }
+    fn reclaim(&self, expired: &[ExpiredEntry], confirmed: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> { self.inner.reclaim(expired, confirmed, proposed) }
     fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> { self.inner.restore(batch, proposed) }
-    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> { self.inner.due(after, now, limit) }
+    fn expired_entries(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> { self.inner.expired_entries(after, now, limit) }
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> { self.inner.set_stamp(stamp, meta) }
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> { self.inner.get(key, projection, now, tier) }
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> { self.inner.prefetch(batch, tier) }
-    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError> { self.inner.get_many(keys, now) }
-    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError> { self.inner.read_range(scan, now, tier) }
+    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> { self.inner.get_many(keys, now) }
+    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Reserved<Page>, EngineError> { self.inner.read_range(scan, now, tier) }
     fn position(&self) -> Position { self.inner.position() }
     fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> { self.inner.meta(key) }
     fn flush(&self) -> Result<(), EngineError> { self.inner.flush() }

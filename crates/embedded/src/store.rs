@@ -1,11 +1,12 @@
-//! `Embedded`: a Store over an Engine, on one node: `reads.rs` and `writer.rs`. It knows no concrete engine.
+//! `EmbeddedStore`: a Store over an Engine, on one node: `reads.rs` and `writer.rs`. It knows no
+//! concrete engine.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Reason, Status,
-    Store, StoreError,
+    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, NO_CHANGE_FEED, Reason, Reserved,
+    Status, Store, StoreError,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -16,35 +17,36 @@ use tokio::time::timeout;
 use crate::{
     engine::Engine,
     limits::CLOSE_MS_MAX,
-    reads::Reads,
-    store_time::StoreTime,
+    reads::EngineReader,
+    store_clock::StoreClock,
     write_state::{WriteState, write_state},
     writer::Writer,
 };
 
-pub(crate) struct Embedded<E: Engine> {
+pub(crate) struct EmbeddedStore<E: Engine> {
     engine: Arc<E>,
-    reads: Reads<E>,
+    reads: EngineReader<E>,
     writer: Writer<E>,
 }
 
-impl<E: Engine> Embedded<E> {
-    /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries.
+impl<E: Engine> EmbeddedStore<E> {
+    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper that deletes
+    /// expired entries.
     pub(crate) fn start(
         engine: E,
         clock: Arc<dyn Clock>,
-        reclaim_every: Option<Duration>,
+        reclaim_interval: Option<Duration>,
     ) -> std::io::Result<Arc<Self>> {
         let engine = Arc::new(engine);
         let (time, discipline) =
-            StoreTime::start(&*engine, clock).map_err(std::io::Error::other)?;
-        let writer = Writer::start(&engine, time, Some(discipline), reclaim_every)?;
-        Ok(Arc::new(Self { reads: Reads::start(Arc::clone(&engine))?, engine, writer }))
+            StoreClock::start(&*engine, clock).map_err(std::io::Error::other)?;
+        let writer = Writer::start(&engine, time, Some(discipline), reclaim_interval)?;
+        Ok(Arc::new(Self { reads: EngineReader::start(Arc::clone(&engine))?, engine, writer }))
     }
 }
 
 #[async_trait]
-impl<E: Engine> Store for Embedded<E> {
+impl<E: Engine> Store for EmbeddedStore<E> {
     async fn read(
         &self,
         key: &Key,
@@ -58,7 +60,7 @@ impl<E: Engine> Store for Embedded<E> {
         &self,
         keys: &[Key],
         _: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
         self.reads.read_many(keys, self.writer.time.now()).await
     }
 
@@ -66,7 +68,7 @@ impl<E: Engine> Store for Embedded<E> {
         &self,
         keys: &[&str],
         _: Consistency,
-        show: &mut kvstore_storage::ShowValue<'_>,
+        show: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
         self.reads.read_each(keys, || self.writer.time.now(), show).await
     }
@@ -79,7 +81,7 @@ impl<E: Engine> Store for Embedded<E> {
         &self,
         scan: &RangeQuery,
         _: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
+    ) -> Result<Reserved<Page>, StoreError> {
         self.reads.read_range(scan, self.writer.time.now()).await
     }
 
@@ -100,14 +102,14 @@ impl<E: Engine> Store for Embedded<E> {
     }
 
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGES)
+        self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGE_FEED)
     }
 
     async fn read_changes(
         &self,
         query: FeedQuery,
         wait: Duration,
-    ) -> Result<Held<FeedPage>, StoreError> {
+    ) -> Result<Reserved<FeedPage>, StoreError> {
         self.reads.changes(query, wait).await
     }
 
@@ -125,7 +127,7 @@ impl<E: Engine> Store for Embedded<E> {
 
     fn status(&self) -> Status {
         let WriteState { state, problem } = write_state(&*self.engine, &self.writer.committer);
-        let disk = self.engine.disk();
+        let disk = self.engine.disk_usage();
         Status {
             backend: self.engine.name(),
             state,
@@ -169,7 +171,7 @@ impl<E: Engine> Store for Embedded<E> {
     }
 }
 
-impl<E: Engine> Drop for Embedded<E> {
+impl<E: Engine> Drop for EmbeddedStore<E> {
     fn drop(&mut self) {
         self.engine.stop_waiting();
     }

@@ -13,32 +13,34 @@ use kvstore_storage::StoreState;
 use parking_lot::Mutex;
 
 use crate::{
-    commit::{committer::Committer, progress::Stalls},
+    commit::{committer::Committer, progress::StallDetector},
     engine::Engine,
     stop_signal::StopSignal,
     write_state::{WriteState, write_state},
 };
 
-const EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks after which a store that takes writes again is believed to: free space goes up and down around its floor while tables are
 /// merged, and the log would fill with it.
-const GOOD_LOOKS: u32 = 10;
+const HEALTHY_CHECKS_MIN: u32 = 10;
 
 /// Logs what changes for writers.
-struct Report {
+struct WriteStateLogger {
     logged: StoreState,
-    good_looks: u32,
+    healthy_checks: u32,
 }
 
-impl Report {
-    fn look(&mut self, WriteState { state, problem }: WriteState) {
-        self.good_looks = if state == StoreState::Ready { self.good_looks + 1 } else { 0 };
+impl WriteStateLogger {
+    fn check(&mut self, WriteState { state, problem }: WriteState) {
+        self.healthy_checks = if state == StoreState::Ready { self.healthy_checks + 1 } else { 0 };
         match problem {
             Some(problem) if state != self.logged => {
                 tracing::error!(state = state.as_str(), problem, "the store refuses writes");
                 self.logged = state;
             }
-            None if self.logged != StoreState::Ready && self.good_looks == GOOD_LOOKS => {
+            None if self.logged != StoreState::Ready
+                && self.healthy_checks == HEALTHY_CHECKS_MIN =>
+            {
                 tracing::info!("the store takes writes again");
                 self.logged = StoreState::Ready;
             }
@@ -61,9 +63,13 @@ impl Watchdog {
         let signal = Arc::<StopSignal>::default();
         let pause = Arc::clone(&signal);
         let watch = move || {
-            let (mut stalls, mut report) =
-                (Stalls::default(), Report { logged: StoreState::Ready, good_looks: 0 });
-            while look(&engine, &committer, &mut stalls, &mut report) && pause.wait(EVERY) {}
+            let (mut detector, mut logger) = (
+                StallDetector::default(),
+                WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 },
+            );
+            while check(&engine, &committer, &mut detector, &mut logger)
+                && pause.wait(CHECK_INTERVAL)
+            {}
         };
         let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
         Ok(Self { signal, thread: Mutex::new(Some(thread)) })
@@ -80,16 +86,16 @@ impl Watchdog {
 }
 
 /// `false` once the store is gone.
-fn look<E: Engine>(
+fn check<E: Engine>(
     engine: &Weak<E>,
     committer: &Weak<Committer>,
-    stalls: &mut Stalls,
-    report: &mut Report,
+    detector: &mut StallDetector,
+    logger: &mut WriteStateLogger,
 ) -> bool {
     let (Some(engine), Some(committer)) = (engine.upgrade(), committer.upgrade()) else {
         return false;
     };
-    stalls.look(committer.progress());
-    report.look(write_state(&*engine, &committer));
+    detector.check(committer.progress());
+    logger.check(write_state(&*engine, &committer));
     true
 }

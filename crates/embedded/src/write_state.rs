@@ -16,7 +16,7 @@ pub(crate) struct WriteState {
 
 /// Whether a committer over an engine takes writes. Never waits for one.
 pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> WriteState {
-    let refuses = |state, problem| WriteState { state, problem: Some(problem) };
+    let rejecting = |state, problem| WriteState { state, problem: Some(problem) };
     if committer.failure().is_some() {
         return WriteState { state: StoreState::Failed, problem: None };
     }
@@ -27,22 +27,22 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
         let problem = format!(
             "a write has been under way for more than {WRITE_STALL_SECONDS} seconds; look at the disk"
         );
-        return refuses(StoreState::Stalled, problem);
+        return rejecting(StoreState::Stalled, problem);
     }
-    match engine.room() {
-        WriteAvailability::Enough => match engine.refusal() {
+    match engine.write_availability() {
+        WriteAvailability::Available => match engine.last_write_shortage() {
             None => WriteState { state: StoreState::Ready, problem: None },
-            Some(shortage) => refuses(StoreState::DiskFull, shortage.to_string()),
+            Some(shortage) => rejecting(StoreState::DiskFull, shortage.to_string()),
         },
         WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
-            refuses(StoreState::DiskFull, shortage.to_string())
+            rejecting(StoreState::DiskFull, shortage.to_string())
         }
-        WriteAvailability::Damaged => refuses(
-            StoreState::Damaged,
+        WriteAvailability::Corrupt => rejecting(
+            StoreState::Corrupt,
             format!(
                 "{} is damaged or can't be read, so nothing is written any more; what is sound is read. Look at the disk, and restore a backup \
                  or, in a cluster, replace this node",
-                engine.damage().unwrap_or_default()
+                engine.corruption().unwrap_or_default()
             ),
         ),
     }

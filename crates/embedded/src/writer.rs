@@ -11,32 +11,32 @@ use crate::{
     commit::committer::Committer,
     engine::{Engine, Proposal, WriteAvailability},
     expiry_sweeper::ExpirySweeper,
-    reads::Reads,
-    store_time::StoreTime,
+    reads::EngineReader,
+    store_clock::StoreClock,
     watchdog::Watchdog,
 };
 
 pub struct Writer<E: Engine> {
     engine: Arc<E>,
     pub committer: Arc<Committer>,
-    pub time: Arc<StoreTime>,
+    pub time: Arc<StoreClock>,
     expiry_sweeper: ExpirySweeper,
     watchdog: Watchdog,
 }
 
 impl<E: Engine> Writer<E> {
-    /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries. A cluster passes no `discipline`,
-    /// because it corrects its clock itself.
+    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper that deletes
+    /// expired entries. A cluster passes no `discipline`, because it corrects its clock itself.
     pub fn start(
         engine: &Arc<E>,
-        time: StoreTime,
+        time: StoreClock,
         discipline: Option<ClockDiscipline>,
-        reclaim_every: Option<Duration>,
+        reclaim_interval: Option<Duration>,
     ) -> std::io::Result<Self> {
         let time = Arc::new(time);
         let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time))?);
         let expiry_sweeper =
-            ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_every)?;
+            ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_interval)?;
         let watchdog = Watchdog::start(engine, &committer)?;
         Ok(Self { engine: Arc::clone(engine), committer, time, expiry_sweeper, watchdog })
     }
@@ -44,29 +44,29 @@ impl<E: Engine> Writer<E> {
     pub async fn write(
         &self,
         batch: Arc<WriteBatch>,
-        reads: &Reads<E>,
+        reads: &EngineReader<E>,
     ) -> Result<Outcome, StoreError> {
-        self.check_room(batch.only_deletes())?;
-        let headers = Some(reads.headers(&batch).await?);
+        self.check_writable(batch.only_deletes())?;
+        let headers = Some(reads.prefetch(&batch).await?);
         self.committer.submit(Proposal { batch, headers }).await
     }
 
     pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        self.check_room(false)?;
+        self.check_writable(false)?;
         self.committer.submit_restore(batch).await
     }
 
-    fn check_room(&self, only_deletes: bool) -> Result<(), StoreError> {
+    fn check_writable(&self, only_deletes: bool) -> Result<(), StoreError> {
         if self.committer.progress().is_stalled() {
             return Err(Reason::WriteStalled.into());
         }
-        match self.engine.room() {
-            WriteAvailability::Enough => Ok(()),
+        match self.engine.write_availability() {
+            WriteAvailability::Available => Ok(()),
             WriteAvailability::Low(_) if only_deletes => Ok(()),
             WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
                 Err(shortage.into())
             }
-            WriteAvailability::Damaged => Err(Reason::DataDamaged.into()),
+            WriteAvailability::Corrupt => Err(Reason::DataDamaged.into()),
         }
     }
 

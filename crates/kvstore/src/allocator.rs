@@ -27,7 +27,7 @@ unsafe extern "C" {
 }
 
 /// Has freed memory given back soon, unless `MIMALLOC_PURGE_DELAY` says when. To be called before anything large is allocated.
-pub(crate) fn give_back_soon() {
+pub(crate) fn configure() {
     mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
     mi_option_set_default(HUGE_PAGES, 0);
     // What mimalloc asks the system for at its own start, before any option can be set. Where it can't be had, more memory is held.
@@ -40,9 +40,9 @@ mod tests {
 
     /// Options have numbers, which another version may give to others.
     #[test]
-    fn the_options_are_the_ones_with_these_defaults() {
+    fn option_numbers_match_the_linked_mimalloc_version() {
         assert_eq!((mi_option_get(PURGE_DELAY), mi_option_get(HUGE_PAGES)), (1_000, 1));
-        give_back_soon();
+        configure();
         assert_eq!((mi_option_get(PURGE_DELAY), mi_option_get(HUGE_PAGES)), (PURGE_DELAY_MS, 0));
     }
 }

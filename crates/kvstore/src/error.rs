@@ -12,7 +12,7 @@ use crate::{exit::Exit, serve::systemd};
 
 /// What a program tells errors apart by.
 #[derive(Debug, Clone, Serialize)]
-struct Facts {
+struct ErrorFields {
     /// The kind of problem that the server named, or one of ours.
     kind: String,
     /// The HTTP status, where there was an answer.
@@ -24,8 +24,8 @@ struct Facts {
     errors: Vec<Fault>,
 }
 
-impl Facts {
-    fn own(kind: &str) -> Self {
+impl ErrorFields {
+    fn local(kind: &str) -> Self {
         Self {
             kind: kind.to_owned(),
             status: None,
@@ -35,13 +35,13 @@ impl Facts {
         }
     }
 
-    fn of(error: &ClientError) -> Self {
+    fn from_client_error(error: &ClientError) -> Self {
         match error {
-            ClientError::Address(_) => Self::own("bad-address"),
-            ClientError::Connect { .. } => Self::own("unreachable"),
-            ClientError::Untrusted { .. } => Self::own("untrusted"),
-            ClientError::Interrupted { .. } => Self::own("no-answer"),
-            ClientError::BadAnswer(_) => Self::own("bad-answer"),
+            ClientError::Address(_) => Self::local("bad-address"),
+            ClientError::Connect { .. } => Self::local("unreachable"),
+            ClientError::Untrusted { .. } => Self::local("untrusted"),
+            ClientError::Interrupted { .. } => Self::local("no-answer"),
+            ClientError::BadAnswer(_) => Self::local("bad-answer"),
             ClientError::ConditionFailed { problem, .. }
             | ClientError::Refused { problem }
             | ClientError::Failed { problem, .. } => {
@@ -64,18 +64,18 @@ impl Facts {
         }
     }
 
-    fn of_exit(exit: Exit) -> Self {
+    fn from_exit(exit: Exit) -> Self {
         match exit {
-            Exit::Absent => Self { status: Some(404), ..Self::own("key-not-found") },
-            Exit::DataDir => Self::own("directory"),
-            Exit::Damaged => Self::own("damaged"),
-            Exit::StoreFailed => Self::own("store-failed"),
-            Exit::Listen => Self::own("listen"),
-            Exit::Killed => Self::own("cut-short"),
-            Exit::Unreachable => Self::own("unreachable"),
-            Exit::Condition => Self::own("precondition-failed"),
-            Exit::Unarchived => Self::own("unarchived"),
-            Exit::Ok | Exit::Error => Self::own("error"),
+            Exit::NotFoundOrUnhealthy => Self { status: Some(404), ..Self::local("key-not-found") },
+            Exit::DataDir => Self::local("directory"),
+            Exit::Corrupt => Self::local("damaged"),
+            Exit::StoreFailed => Self::local("store-failed"),
+            Exit::Listen => Self::local("listen"),
+            Exit::Interrupted => Self::local("cut-short"),
+            Exit::Unreachable => Self::local("unreachable"),
+            Exit::PreconditionFailed => Self::local("precondition-failed"),
+            Exit::Unarchived => Self::local("unarchived"),
+            Exit::Ok | Exit::Error => Self::local("error"),
         }
     }
 }
@@ -85,55 +85,58 @@ impl Facts {
 #[error("{text}")]
 pub(crate) struct CliError {
     text: String,
-    facts: Facts,
+    fields: ErrorFields,
     exit: Exit,
 }
 
 impl CliError {
     /// Tells an error of the client with this text.
-    pub(crate) fn of(error: &ClientError, text: String) -> anyhow::Error {
+    pub(crate) fn from_client_error(error: &ClientError, text: String) -> anyhow::Error {
         let exit = match error {
             ClientError::Connect { .. }
             | ClientError::Untrusted { .. }
             | ClientError::Interrupted { .. } => Exit::Unreachable,
-            ClientError::ConditionFailed { .. } => Exit::Condition,
+            ClientError::ConditionFailed { .. } => Exit::PreconditionFailed,
             _ => Exit::Error,
         };
-        Self { text, facts: Facts::of(error), exit }.into()
+        Self { text, fields: ErrorFields::from_client_error(error), exit }.into()
     }
 
     /// Tells an error with more words. What it was is still known.
-    pub(crate) fn again(error: &anyhow::Error, text: String) -> anyhow::Error {
+    pub(crate) fn with_message(error: &anyhow::Error, text: String) -> anyhow::Error {
         match error.downcast_ref::<Self>() {
-            Some(told) => Self { text, facts: told.facts.clone(), exit: told.exit }.into(),
+            Some(cli_error) => {
+                Self { text, fields: cli_error.fields.clone(), exit: cli_error.exit }.into()
+            }
             None => anyhow::Error::msg(text),
         }
     }
 }
 
-fn exit_of(error: &anyhow::Error) -> Exit {
-    let told = error.downcast_ref::<CliError>().map(|told| told.exit);
-    told.or_else(|| error.downcast_ref::<Fatal>().map(Fatal::exit)).unwrap_or(Exit::Error)
+fn exit_code(error: &anyhow::Error) -> Exit {
+    let cli_error = error.downcast_ref::<CliError>().map(|cli_error| cli_error.exit);
+    cli_error.or_else(|| error.downcast_ref::<Fatal>().map(Fatal::exit)).unwrap_or(Exit::Error)
 }
 
 /// An error as a line of JSON, and its exit code.
 #[derive(Serialize)]
-pub(crate) struct Document {
+pub(crate) struct ErrorDocument {
     event: &'static str,
     #[serde(flatten)]
-    facts: Facts,
+    facts: ErrorFields,
     detail: String,
     exit: u8,
 }
 
-impl Document {
-    pub(crate) fn of(error: &anyhow::Error, exit: Exit) -> Self {
-        let told = error.downcast_ref::<CliError>().map(|told| told.facts.clone());
-        let facts = told
-            .or_else(|| error.downcast_ref::<Fatal>().map(|fatal| Facts::of_exit(fatal.exit())));
+impl ErrorDocument {
+    pub(crate) fn new(error: &anyhow::Error, exit: Exit) -> Self {
+        let cli_error = error.downcast_ref::<CliError>().map(|cli_error| cli_error.fields.clone());
+        let fields = cli_error.or_else(|| {
+            error.downcast_ref::<Fatal>().map(|fatal| ErrorFields::from_exit(fatal.exit()))
+        });
         Self {
             event: "error",
-            facts: facts.unwrap_or_else(|| Facts::own("error")),
+            facts: fields.unwrap_or_else(|| ErrorFields::local("error")),
             detail: format!("{error:#}"),
             exit: exit as u8,
         }
@@ -164,13 +167,13 @@ impl From<OpenError> for Fatal {
             OpenError::InUse(_)
             | OpenError::Unusable { .. }
             | OpenError::NotPermitted { .. }
-            | OpenError::NotOurs(_)
-            | OpenError::HoldsData(_)
+            | OpenError::NotADataDir(_)
+            | OpenError::NotEmpty(_)
             | OpenError::Newer { .. } => Exit::DataDir,
-            OpenError::Damaged(_) | OpenError::Incomplete(_) => Exit::Damaged,
+            OpenError::Corrupt(_) | OpenError::Incomplete(_) => Exit::Corrupt,
             OpenError::Cache(_) => Exit::Error,
             OpenError::Database(_) => Exit::Error,
-            OpenError::Full(_) | OpenError::Other(_) => Exit::DataDir,
+            OpenError::DiskFull(_) | OpenError::Other(_) => Exit::DataDir,
         };
         let mut text = error.to_string();
         if matches!(error, OpenError::Unusable { .. }) && text.contains("Read-only file system") {
@@ -184,9 +187,9 @@ impl From<BackupError> for Fatal {
     fn from(error: BackupError) -> Self {
         match error {
             BackupError::Open(error) => error.into(),
-            BackupError::Damaged(_) => Self::new(Exit::Damaged, error.to_string()),
+            BackupError::Corrupt(_) => Self::new(Exit::Corrupt, error.to_string()),
             BackupError::Format { .. }
-            | BackupError::Folder { .. }
+            | BackupError::UnusableDirectory { .. }
             | BackupError::Read { .. }
             | BackupError::Write { .. } => Self::new(Exit::DataDir, error.to_string()),
         }
@@ -196,17 +199,17 @@ impl From<BackupError> for Fatal {
 impl From<ArchiveError> for Fatal {
     fn from(error: ArchiveError) -> Self {
         let exit = match &error {
-            ArchiveError::Storage(error) => match kvstore_objects::fault(error) {
-                kvstore_objects::Fault::Wrong => Exit::Error,
-                kvstore_objects::Fault::Unreachable => Exit::Unreachable,
+            ArchiveError::Storage(error) => match kvstore_objects::error_kind(error) {
+                kvstore_objects::StorageErrorKind::Misconfigured => Exit::Error,
+                kvstore_objects::StorageErrorKind::Unreachable => Exit::Unreachable,
             },
-            ArchiveError::OtherStore { .. } | ArchiveError::Refused(_) => Exit::Error,
+            ArchiveError::OtherStore { .. } | ArchiveError::Rejected(_) => Exit::Error,
             ArchiveError::Empty(_) | ArchiveError::Newer(_) | ArchiveError::Local(_) => {
                 Exit::DataDir
             }
             ArchiveError::Missing(_)
-            | ArchiveError::Damaged { .. }
-            | ArchiveError::Incomplete(_) => Exit::Damaged,
+            | ArchiveError::Corrupt { .. }
+            | ArchiveError::Incomplete(_) => Exit::Corrupt,
         };
         Self::new(exit, error.to_string())
     }
@@ -221,15 +224,15 @@ pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
 }
 
 /// Shows the help that was asked for, or says what is wrong with a command line.
-pub(crate) fn refuse(error: &clap::Error) -> Exit {
+pub(crate) fn report_usage(error: &clap::Error) -> Exit {
     // It repeats what was typed, and a script may have typed what others stored.
     let text = error.to_string();
-    let shown = escape_for_terminal(&text);
+    let escaped = escape_for_terminal(&text);
     // Nothing is left to do if the output is closed.
-    let _ = if shown == text && !systemd::logs_to_journal() {
+    let _ = if escaped == text && !systemd::logs_to_journal() {
         error.print()
     } else {
-        write!(std::io::stderr(), "{}", systemd::as_error(&shown))
+        write!(std::io::stderr(), "{}", systemd::as_error(&escaped))
     };
     if error.use_stderr() { Exit::Error } else { Exit::Ok }
 }
@@ -246,7 +249,7 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
         "{}",
         systemd::as_error(&format!("error: {}", escape_for_terminal(&format!("{error:#}"))))
     );
-    exit_of(error)
+    exit_code(error)
 }
 
 /// Shows an error on stderr as a line of JSON, and says how to exit.
@@ -254,9 +257,9 @@ pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
     if is_closed_pipe(error) {
         return Exit::Ok;
     }
-    let exit = exit_of(error);
-    let document =
-        serde_json::to_string(&Document::of(error, exit)).map(|document| escape_json(&document));
+    let exit = exit_code(error);
+    let document = serde_json::to_string(&ErrorDocument::new(error, exit))
+        .map(|document| escape_json(&document));
     let _ = writeln!(
         std::io::stderr(),
         "{}",
@@ -271,12 +274,12 @@ mod tests {
 
     /// The data were moved to a larger disk, and nothing said why the service could not write there.
     #[test]
-    fn a_place_that_the_unit_does_not_allow_is_told_with_the_line_that_allows_it() {
-        let refused = |code| {
+    fn read_only_data_dir_error_suggests_read_write_paths() {
+        let message_for = |code| {
             let reason = std::io::Error::from_raw_os_error(code).to_string();
             Fatal::from(OpenError::Unusable { path: "/srv/kvstore".into(), reason }).to_string()
         };
-        let (read_only, is_a_directory) = (refused(30), refused(21));
+        let (read_only, is_a_directory) = (message_for(30), message_for(21));
         assert!(
             read_only.contains("/srv/kvstore") && read_only.contains("ReadWritePaths="),
             "{read_only}"

@@ -7,14 +7,14 @@ pub(crate) enum Exit {
     /// The command succeeded, or the server shut down cleanly after a signal.
     Ok = 0,
     /// The key was not found, the node is unhealthy, or `doctor` or `cluster status` found a problem.
-    Absent = 1,
+    NotFoundOrUnhealthy = 1,
     /// The usage or settings are invalid, or the server or object storage rejected a request. `restore` also uses this code if the
     /// requested point in time is missing or ambiguous, or if `--if-new` finds a stale data directory.
     Error = 2,
     /// A directory is in use, is not writable, is on a full disk, does not belong to kvstore, or was written by a newer version.
     DataDir = 3,
     /// The data is corrupt. Restarting does not help, so restore a backup.
-    Damaged = 4,
+    Corrupt = 4,
     /// A write or sync failed, or did not finish before shutdown. Restart the server, which checks its log at startup.
     StoreFailed = 5,
     /// The server cannot listen on its address.
@@ -23,11 +23,11 @@ pub(crate) enum Exit {
     /// with an archive location.
     Unreachable = 7,
     /// A precondition failed. Read the key again before you retry the write.
-    Condition = 8,
+    PreconditionFailed = 8,
     /// The server stopped before its last writes were archived. Keep the data directory, and restart the server with `--archive`.
     Unarchived = 9,
     /// A signal interrupted the command, or a second signal interrupted the server's shutdown.
-    Killed = 130,
+    Interrupted = 130,
 }
 
 /// Exit codes for the top-level help. `kvstore man` parses these lists, so separate the codes with semicolons.

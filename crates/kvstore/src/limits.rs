@@ -18,6 +18,6 @@ pub(crate) const RELOAD_POLL_MS: u64 = 2_000;
 /// Other nodes that health tells of.
 pub(crate) const OTHER_NODES_MAX: usize = 64;
 /// How often another node is asked whether it can serve.
-pub(crate) const OTHER_NODE_ASK_MS: u64 = 2_000;
+pub(crate) const OTHER_NODE_PROBE_INTERVAL_MS: u64 = 2_000;
 /// How long its answer is waited for.
-pub(crate) const OTHER_NODE_ANSWER_MS_MAX: u64 = 1_000;
+pub(crate) const OTHER_NODE_PROBE_TIMEOUT_MS: u64 = 1_000;

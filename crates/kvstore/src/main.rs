@@ -3,6 +3,7 @@
 mod allocator;
 mod client_args;
 mod commands;
+mod duration;
 mod error;
 mod exit;
 mod limits;
@@ -10,7 +11,6 @@ mod reference;
 mod resources;
 mod serve;
 mod settings;
-mod span;
 mod terminal;
 
 use std::io::Write;
@@ -20,7 +20,7 @@ use clap::FromArgMatches;
 use exit::Exit;
 
 fn main() -> ! {
-    allocator::give_back_soon();
+    allocator::configure();
     let exit = run();
     // Nothing is left to do if the output is closed.
     let _ = std::io::stdout().flush();
@@ -33,7 +33,7 @@ fn run() -> Exit {
         .and_then(|matches| Ok((commands::Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return error::refuse(&error),
+        Err(error) => return error::report_usage(&error),
     };
     match commands::run(cli) {
         Ok(exit) => exit,

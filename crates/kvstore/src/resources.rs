@@ -26,13 +26,14 @@ pub(crate) fn raise_open_files() {
 }
 
 /// How many connections may be held, so that the store can still open its files.
-pub(crate) fn connections_max(wanted: usize) -> usize {
-    let Some(files) = getrlimit(Resource::Nofile).current else { return wanted };
-    let max = wanted.min(usize::try_from(files - STORE_FILES.min(files / 2)).unwrap_or(usize::MAX));
-    if max < wanted {
+pub(crate) fn connections_max(requested: usize) -> usize {
+    let Some(files) = getrlimit(Resource::Nofile).current else { return requested };
+    let max =
+        requested.min(usize::try_from(files - STORE_FILES.min(files / 2)).unwrap_or(usize::MAX));
+    if max < requested {
         tracing::warn!(
             max,
-            wanted,
+            requested,
             files,
             "fewer connections are held than --max-connections allows: raise the limit of open files"
         );

@@ -2,12 +2,12 @@
 //! place where the environment of a server is read; past it, settings are plain values that were checked.
 
 mod archive;
+mod args;
 mod backup;
 mod database;
 mod environment;
 mod file;
 mod flags;
-mod given;
 mod log_filter;
 mod nodes;
 mod origin;
@@ -23,13 +23,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     archive::object_access,
+    args::SettingsArgs,
     environment::{
         check_environment, https_proxy, journal_stream, notify_socket, without_unset_variable,
     },
     flags::Settings,
-    given::Given,
-    origin::{Explained, explain},
-    token::of_file as token_of_file,
+    origin::{EffectiveSetting, explain},
+    token::from_file,
 };
 use crate::limits::MEMORY_MB_MIN;
 
@@ -57,7 +57,7 @@ impl Settings {
     }
 
     /// Whether a mode of the cache was asked for, as in earlier versions.
-    pub(crate) const fn names_cache_mode(&self) -> bool {
+    pub(crate) const fn has_cache_mode(&self) -> bool {
         self.cache.is_some()
     }
 
@@ -80,8 +80,12 @@ impl Settings {
         self.cluster()?;
         self.check_backups()?;
         self.check_archive()?;
-        let least = MEMORY_MB_MIN;
-        ensure!(self.memory_mb >= least, "memory_mb is {}; give at least {least}", self.memory_mb);
+        let minimum = MEMORY_MB_MIN;
+        ensure!(
+            self.memory_mb >= minimum,
+            "memory_mb is {}; give at least {minimum}",
+            self.memory_mb
+        );
         ensure!(
             self.memory_mb <= 1 << 30,
             "memory_mb is {}, which no machine has; it is counted in MiB",
@@ -132,8 +136,8 @@ impl Settings {
 
 /// An address; a port alone is one of this machine.
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    let whole = if text.starts_with(':') { format!("127.0.0.1{text}") } else { text.to_owned() };
-    whole.parse().map_err(|_| {
+    let address = if text.starts_with(':') { format!("127.0.0.1{text}") } else { text.to_owned() };
+    address.parse().map_err(|_| {
         "an address is an IP address and a port, as 127.0.0.1:8000 or [::]:8000; for another port alone there is --port".into()
     })
 }
@@ -162,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_addresses_are_taken_as_people_write_them() {
+    fn sizes_and_addresses_accept_common_notations() {
         for (text, mib) in [("512", 512), ("512M", 512), ("2G", 2_048), ("1g", 1_024)] {
             assert_eq!(parse_mib(text), Ok(mib), "{text}");
         }

@@ -1,7 +1,7 @@
 //! A socket with write time-outs and a memory limit for its buffers, over any stream.
 //!
-//! It knows no protocol but in this: a request has a head and perhaps a body, and then comes its answer. Where they begin and end, the
-//! protocol notes in the `Watch`.
+//! It knows no protocol but in this: a request has a head and perhaps a body, and then comes its
+//! answer. Where they begin and end, the protocol notes in the `RequestTracker`.
 
 use std::{
     future::poll_fn,
@@ -18,10 +18,10 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-use crate::watch::Watch;
+use crate::request_tracker::RequestTracker;
 
 /// What a connection reads into without asking for memory: most heads, and small bodies.
-const FREE_BYTES: usize = 8 << 10;
+const INITIAL_BUFFER_BYTES: usize = 8 << 10;
 
 /// The same at most, where there is memory for it.
 pub const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -30,44 +30,49 @@ pub const BUFFER_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Clone, Copy)]
 pub struct SendTimeouts {
     /// Of most answers.
-    pub answer: Duration,
+    pub response: Duration,
     /// Of an answer that goes on until the server stops.
-    pub endless: Duration,
+    pub streaming: Duration,
 }
 
 /// The socket. `R` reserves memory for the buffers that the protocol reads into, which may keep their largest size for as long as the
 /// connection lives: it is asked for a number of bytes in all, and says whether they are there.
 pub struct GuardedIo<S, R> {
     stream: S,
-    watch: Arc<Watch>,
+    tracker: Arc<RequestTracker>,
     reserve: R,
     /// Bytes that the buffers may hold.
-    held: usize,
+    buffer_limit: usize,
     timeouts: SendTimeouts,
     /// Runs while a write waits for the peer.
-    waiting: Option<Pin<Box<Sleep>>>,
+    write_timer: Option<Pin<Box<Sleep>>>,
     is_waiting: bool,
     /// The reader that waits meanwhile.
-    reader: Option<Waker>,
+    read_waker: Option<Waker>,
     /// What was read ahead, or what another protocol has read and left.
     unread: Bytes,
     /// Whether another protocol wants a request that begins with these bytes.
-    wants: fn(&[u8]) -> bool,
+    should_hand_off: fn(&[u8]) -> bool,
 }
 
 impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
-    pub fn new(stream: S, watch: Arc<Watch>, timeouts: SendTimeouts, reserve: R) -> Self {
+    pub fn new(
+        stream: S,
+        tracker: Arc<RequestTracker>,
+        timeouts: SendTimeouts,
+        reserve: R,
+    ) -> Self {
         Self {
             stream,
-            watch,
+            tracker,
             reserve,
-            held: FREE_BYTES,
+            buffer_limit: INITIAL_BUFFER_BYTES,
             timeouts,
-            waiting: None,
+            write_timer: None,
             is_waiting: false,
-            reader: None,
+            read_waker: None,
             unread: Bytes::new(),
-            wants: |_| false,
+            should_hand_off: |_| false,
         }
     }
 
@@ -78,8 +83,8 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
 
     /// Lets two protocols take turns: a request that the other one wants is kept for it. This is asked between two requests alone.
     #[must_use]
-    pub fn shared(self, wants: fn(&[u8]) -> bool) -> Self {
-        Self { wants, ..self }
+    pub fn with_handoff(self, should_hand_off: fn(&[u8]) -> bool) -> Self {
+        Self { should_hand_off, ..self }
     }
 
     /// Gives bytes back that were read last: they come again.
@@ -87,32 +92,33 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         let bytes = bytes.into();
         self.unread =
             if self.unread.is_empty() { bytes } else { [&*bytes, &*self.unread].concat().into() };
-        self.watch.head.store(0, Ordering::Relaxed);
-        self.watch.wanted.store(false, Ordering::Relaxed);
+        self.tracker.header_bytes.store(0, Ordering::Relaxed);
+        self.tracker.handoff_pending.store(false, Ordering::Relaxed);
     }
 
     /// Fails a write that has made no progress for too long.
-    fn guard<T>(
+    fn apply_write_timeout<T>(
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if written.is_ready() {
             if std::mem::take(&mut self.is_waiting) {
-                self.watch.seat.goes_on();
-                if let Some(reader) = self.reader.take() {
-                    reader.wake();
+                self.tracker.state.clear_stalled();
+                if let Some(read_waker) = self.read_waker.take() {
+                    read_waker.wake();
                 }
             }
             return written;
         }
-        let is_endless = self.watch.endless.load(Ordering::Relaxed);
-        let timeout = if is_endless { self.timeouts.endless } else { self.timeouts.answer };
+        let is_streaming = self.tracker.streaming.load(Ordering::Relaxed);
+        let timeout = if is_streaming { self.timeouts.streaming } else { self.timeouts.response };
         let until = Instant::now() + timeout;
-        let sleep = self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
+        let sleep =
+            self.write_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         if !self.is_waiting {
             self.is_waiting = true;
-            self.watch.seat.waits_for_client();
+            self.tracker.state.mark_stalled();
             sleep.as_mut().reset(until);
         }
         ready!(sleep.as_mut().poll(cx));
@@ -124,11 +130,11 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
 
     /// Lets the buffers grow to twice their size; `false` where there is no memory for that.
     fn grow(&mut self) -> bool {
-        let is_there = (self.reserve)(self.held as u64 * 2);
-        if is_there {
-            self.held *= 2;
+        let is_reserved = (self.reserve)(self.buffer_limit as u64 * 2);
+        if is_reserved {
+            self.buffer_limit *= 2;
         }
-        is_there
+        is_reserved
     }
 }
 
@@ -141,22 +147,22 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
         poll_fn(move |cx| match work.as_mut().poll(cx) {
-            Poll::Pending if self.watch.seat.is_slow() && self.has_peer_gone(cx) => {
+            Poll::Pending if self.tracker.state.is_slow() && self.has_peer_disconnected(cx) => {
                 Poll::Ready(None)
             }
             polled => polled.map(Some),
         })
     }
 
-    /// Reads ahead to the end of the stream, but not beyond `FREE_BYTES`.
-    fn has_peer_gone(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut piece = [0; FREE_BYTES / 2];
-        while self.unread.len() < FREE_BYTES {
-            let mut piece = ReadBuf::new(&mut piece);
-            match Pin::new(&mut self.stream).poll_read(cx, &mut piece) {
+    /// Reads ahead to the end of the stream, but not beyond `INITIAL_BUFFER_BYTES`.
+    fn has_peer_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut chunk = [0; INITIAL_BUFFER_BYTES / 2];
+        while self.unread.len() < INITIAL_BUFFER_BYTES {
+            let mut chunk = ReadBuf::new(&mut chunk);
+            match Pin::new(&mut self.stream).poll_read(cx, &mut chunk) {
                 Poll::Pending => break,
-                Poll::Ready(Ok(())) if !piece.filled().is_empty() => {
-                    self.unread = [&*self.unread, piece.filled()].concat().into()
+                Poll::Ready(Ok(())) if !chunk.filled().is_empty() => {
+                    self.unread = [&*self.unread, chunk.filled()].concat().into()
                 }
                 Poll::Ready(_) => return true,
             }
@@ -173,41 +179,42 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
     ) -> Poll<io::Result<()>> {
         if self.is_waiting {
             // Requests of a client that reads no answers: the protocol would gather the heads of the answers without end.
-            self.reader = Some(cx.waker().clone());
+            self.read_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let is_body = self.watch.answering.load(Ordering::Relaxed);
-        let head = if is_body { 0 } else { self.watch.head.load(Ordering::Relaxed) };
-        if head >= self.held && !self.grow() {
-            self.watch.no_room.store(true, Ordering::Relaxed);
+        let is_body = self.tracker.handling_request.load(Ordering::Relaxed);
+        let header_bytes =
+            if is_body { 0 } else { self.tracker.header_bytes.load(Ordering::Relaxed) };
+        if header_bytes >= self.buffer_limit && !self.grow() {
+            self.tracker.out_of_memory.store(true, Ordering::Relaxed);
             return Poll::Ready(Err(io::Error::other(
                 "no memory is left for the head of a request",
             )));
         }
-        let (before, room) = (buffer.filled().len(), self.held - head);
+        let (before, capacity) = (buffer.filled().len(), self.buffer_limit - header_bytes);
         if self.unread.is_empty() {
-            ready!(Pin::new(&mut (&mut self.stream).take(room as u64)).poll_read(cx, buffer))?;
+            ready!(Pin::new(&mut (&mut self.stream).take(capacity as u64)).poll_read(cx, buffer))?;
         } else {
-            let again = self.unread.len().min(room).min(buffer.remaining());
-            buffer.put_slice(&self.unread.split_to(again));
+            let replayed = self.unread.len().min(capacity).min(buffer.remaining());
+            buffer.put_slice(&self.unread.split_to(replayed));
         }
         let read = buffer.filled().get(before..).unwrap_or_default();
-        if self.watch.between.load(Ordering::Relaxed)
-            && self.watch.seat.is_idle()
-            && (self.wants)(read)
+        if self.tracker.between_requests.load(Ordering::Relaxed)
+            && self.tracker.state.is_idle()
+            && (self.should_hand_off)(read)
         {
             let read = Bytes::copy_from_slice(read);
             buffer.set_filled(before);
             self.unread(read);
-            self.watch.wanted.store(true, Ordering::Relaxed);
+            self.tracker.handoff_pending.store(true, Ordering::Relaxed);
             return Poll::Pending;
         }
         let count = buffer.filled().len() - before;
         if count == 0 && buffer.remaining() > 0 {
-            self.watch.ended.store(true, Ordering::Relaxed);
+            self.tracker.read_closed.store(true, Ordering::Relaxed);
         } else if !is_body {
-            self.watch.head.store(head + count, Ordering::Relaxed);
-        } else if count == room && room < BUFFER_BYTES_MAX {
+            self.tracker.header_bytes.store(header_bytes + count, Ordering::Relaxed);
+        } else if count == capacity && capacity < BUFFER_BYTES_MAX {
             // A large body is read in larger pieces, where there is memory for them.
             let _ = self.grow();
         }
@@ -222,7 +229,7 @@ impl<S: AsyncWrite + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite for Guarde
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.guard(cx, written)
+        self.apply_write_timeout(cx, written)
     }
 
     fn poll_write_vectored(
@@ -231,7 +238,7 @@ impl<S: AsyncWrite + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite for Guarde
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
-        self.guard(cx, written)
+        self.apply_write_timeout(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -241,15 +248,15 @@ impl<S: AsyncWrite + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite for Guarde
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // A stream that encrypts has taken bytes that the peer's window has no room for.
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.guard(cx, flushed)
+        self.apply_write_timeout(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.watch.stays_open.load(Ordering::Relaxed) {
+        if self.tracker.keep_open.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
         let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.guard(cx, shut)
+        self.apply_write_timeout(cx, shut)
     }
 }
 
@@ -258,52 +265,52 @@ mod tests {
     use tokio::io::{AsyncWriteExt, BufWriter, DuplexStream, duplex};
 
     use super::*;
-    use crate::places::Places;
+    use crate::connection_limit::ConnectionSlots;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    const MOMENT: Duration = Duration::from_millis(20);
+    const SHORT_TIMEOUT: Duration = Duration::from_millis(20);
 
-    fn watch() -> Arc<Watch> {
-        Arc::new(Watch::new(&Places::new(1).take().unwrap()))
+    fn tracker() -> Arc<RequestTracker> {
+        Arc::new(RequestTracker::new(&ConnectionSlots::new(1).acquire().unwrap()))
     }
 
     /// A guarded stream that is no TCP, and its peer.
     fn guarded<R: FnMut(u64) -> bool>(
         timeouts: SendTimeouts,
         reserve: R,
-    ) -> (GuardedIo<DuplexStream, R>, DuplexStream, Arc<Watch>) {
+    ) -> (GuardedIo<DuplexStream, R>, DuplexStream, Arc<RequestTracker>) {
         let (stream, peer) = duplex(64 << 10);
-        let watch = watch();
+        let watch = tracker();
         (GuardedIo::new(stream, Arc::clone(&watch), timeouts, reserve), peer, watch)
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_its_answer_is_given_up() {
-        for (is_endless, timeouts) in [
-            (false, SendTimeouts { answer: MOMENT, endless: HOUR }),
-            (true, SendTimeouts { answer: HOUR, endless: MOMENT }),
+    async fn write_times_out_if_client_does_not_read() {
+        for (is_streaming, timeouts) in [
+            (false, SendTimeouts { response: SHORT_TIMEOUT, streaming: HOUR }),
+            (true, SendTimeouts { response: HOUR, streaming: SHORT_TIMEOUT }),
         ] {
-            let (mut io, _peer, watch) = guarded(timeouts, |_| true);
-            watch.begin();
-            watch.answered(is_endless);
+            let (mut io, _peer, tracker) = guarded(timeouts, |_| true);
+            tracker.start_request();
+            tracker.start_response(is_streaming);
             let written = tokio::time::timeout(HOUR / 60, io.write_all(&[b'x'; 65 << 10]))
                 .await
                 .expect("a time-out of the socket's own");
             assert_eq!(
                 written.unwrap_err().kind(),
                 io::ErrorKind::TimedOut,
-                "endless: {is_endless}"
+                "endless: {is_streaming}"
             );
-            assert!(watch.seat.is_stalled());
-            assert_eq!(watch.can_be_cut(), is_endless);
+            assert!(tracker.state.is_stalled());
+            assert_eq!(tracker.can_close_immediately(), is_streaming);
         }
     }
 
     #[tokio::test]
-    async fn bytes_that_a_stream_keeps_back_have_a_time_out_too() {
+    async fn flush_and_shutdown_time_out_on_buffered_bytes() {
         let (stream, _peer) = duplex(1);
-        let timeouts = SendTimeouts { answer: MOMENT, endless: HOUR };
-        let mut io = GuardedIo::new(BufWriter::new(stream), watch(), timeouts, |_| true);
+        let timeouts = SendTimeouts { response: SHORT_TIMEOUT, streaming: HOUR };
+        let mut io = GuardedIo::new(BufWriter::new(stream), tracker(), timeouts, |_| true);
         io.write_all(b"answer").await.unwrap();
         let flushed = tokio::time::timeout(HOUR / 60, io.flush())
             .await
@@ -316,33 +323,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_head_is_read_as_far_as_there_is_memory() {
-        let mut asked = Vec::new();
-        let (mut io, mut peer, watch) =
-            guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |bytes| {
-                asked.push(bytes);
+    async fn headers_are_read_until_memory_runs_out() {
+        let mut requested = Vec::new();
+        let (mut io, mut peer, tracker) =
+            guarded(SendTimeouts { response: HOUR, streaming: HOUR }, |bytes| {
+                requested.push(bytes);
                 bytes <= 16 << 10
             });
         peer.write_all(&[b'x'; 20 << 10]).await.unwrap();
-        let mut head = Vec::new();
-        assert!(io.read_to_end(&mut head).await.is_err());
-        assert_eq!(head.len(), 16 << 10);
-        assert!(watch.had_no_room() && watch.has_partial_head() && !watch.has_ended());
+        let mut header_bytes = Vec::new();
+        assert!(io.read_to_end(&mut header_bytes).await.is_err());
+        assert_eq!(header_bytes.len(), 16 << 10);
+        assert!(
+            tracker.ran_out_of_memory()
+                && tracker.has_partial_headers()
+                && !tracker.is_read_closed()
+        );
         drop(io);
-        assert_eq!(asked, [16 << 10, 32 << 10]);
+        assert_eq!(requested, [16 << 10, 32 << 10]);
     }
 
     #[tokio::test]
-    async fn what_another_protocol_left_is_read_first() {
-        let (mut io, mut peer, watch) =
-            guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
+    async fn pushed_back_bytes_are_read_first() {
+        let (mut io, mut peer, tracker) =
+            guarded(SendTimeouts { response: HOUR, streaming: HOUR }, |_| true);
         peer.write_all(b"ef").await.unwrap();
         io.unread("cd");
         io.unread("ab");
         let mut read = [0; 6];
         io.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"abcdef");
-        watch.stay_open(true);
+        tracker.set_keep_open(true);
         io.shutdown().await.unwrap();
         io.write_all(b"g").await.unwrap();
         let mut byte = [0];
@@ -351,34 +362,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_for_another_protocol_is_kept_for_it() {
-        let (io, mut peer, watch) = guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
-        let mut io = io.shared(|bytes| bytes.starts_with(b"G"));
+    async fn handed_off_request_is_left_unread() {
+        let (io, mut peer, tracker) =
+            guarded(SendTimeouts { response: HOUR, streaming: HOUR }, |_| true);
+        let mut io = io.with_handoff(|bytes| bytes.starts_with(b"G"));
         let mut read = [0; 8];
-        for (sent, is_between, is_wanted) in
+        for (sent, is_between, is_handed_off) in
             [("GET", false, false), ("PUT", true, false), ("GET", true, true)]
         {
-            watch.set_between(is_between);
+            tracker.set_between_requests(is_between);
             peer.write_all(sent.as_bytes()).await.unwrap();
             let count = futures_util::poll!(std::pin::pin!(io.read(&mut read)));
-            assert_eq!((count.is_pending(), watch.is_wanted()), (is_wanted, is_wanted), "{sent}");
+            assert_eq!(
+                (count.is_pending(), tracker.is_handoff_pending()),
+                (is_handed_off, is_handed_off),
+                "{sent}"
+            );
         }
-        watch.set_between(false);
+        tracker.set_between_requests(false);
         assert_eq!(io.read(&mut read).await.unwrap(), 3, "it comes again");
     }
 
     #[tokio::test]
-    async fn large_bodies_are_read_in_larger_pieces() {
-        let (mut io, mut peer, watch) =
-            guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
-        watch.begin();
+    async fn large_bodies_are_read_in_growing_chunks() {
+        let (mut io, mut peer, tracker) =
+            guarded(SendTimeouts { response: HOUR, streaming: HOUR }, |_| true);
+        tracker.start_request();
         peer.write_all(&[b'x'; 60 << 10]).await.unwrap();
         let mut buffer = vec![0; 64 << 10];
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         for _ in 0..3 {
-            pieces.push(io.read(&mut buffer).await.unwrap() >> 10);
+            chunks.push(io.read(&mut buffer).await.unwrap() >> 10);
         }
-        assert_eq!(pieces, [8, 16, 32]);
-        assert!(!watch.has_partial_head(), "a body is no head");
+        assert_eq!(chunks, [8, 16, 32]);
+        assert!(!tracker.has_partial_headers(), "a body is no head");
     }
 }

@@ -2,20 +2,20 @@
 //!
 //! This crate knows no protocol. One implements `Protocol`, and says there what a client is sent for which there is no place.
 
-mod closing;
+mod closer;
+mod connection_limit;
 mod guarded_socket;
 mod listener;
 mod metrics;
-mod places;
-mod stop;
+mod request_tracker;
+mod shutdown_signal;
 mod stream;
 mod tls;
-mod watch;
 
-pub use closing::{Closing, End};
+pub use closer::{CloseReason, ConnectionCloser};
+pub use connection_limit::{ConnectionLimit, ConnectionPermit, ConnectionState};
 pub use guarded_socket::{BUFFER_BYTES_MAX, GuardedIo, SendTimeouts};
-pub use listener::{ListenerOptions, Protocol, Serves, listen};
-pub use places::{ConnectionLimit, Place, Seat};
+pub use listener::{AllowedRequests, ListenerOptions, Protocol, listen};
+pub use request_tracker::RequestTracker;
 pub use stream::Stream;
 pub use tls::{Tls, TlsConfig};
-pub use watch::Watch;

@@ -8,9 +8,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    closing::Closing,
+    closer::ConnectionCloser,
+    connection_limit::{ConnectionLimit, ConnectionPermit, ConnectionSlots, SWEEP_INTERVAL},
     metrics::ConnectionMetrics,
-    places::{ConnectionLimit, Place, Places, SWEEP_INTERVAL},
     stream::Stream,
     tls::{Handshake, Tls},
 };
@@ -18,7 +18,7 @@ use crate::{
 /// Places beyond the limit, for probes alone: a supervisor must not take a node for dead that has much to do.
 const PROBES_MAX: usize = 64;
 /// Wait after the system refused to accept, for want of file descriptors most likely.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Limits of a listener.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct ListenerOptions {
 
 /// What a connection may ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Serves {
+pub enum AllowedRequests {
     All,
     /// One probe.
     Probes,
@@ -41,30 +41,31 @@ pub enum Serves {
 
 /// What is spoken on the connections of a listener.
 pub trait Protocol: Send + Sync + 'static {
-    /// Serves a connection to its end, by `Closing::drive`. The place is free for another one as soon as it is dropped.
+    /// Serves a connection to its end, by `ConnectionCloser::drive`. The place is free for another
+    /// one as soon as it is dropped.
     fn serve(
         &self,
         stream: Stream,
-        place: Place,
-        serves: Serves,
-        closing: &Closing,
+        permit: ConnectionPermit,
+        allowed: AllowedRequests,
+        closer: &ConnectionCloser,
     ) -> impl Future<Output = ()> + Send;
 
     /// What a client is sent for which there is no place, not even for a probe.
-    fn refusal(&self) -> Vec<u8>;
+    fn overload_response(&self) -> Vec<u8>;
 
     /// What a client is sent that does not speak TLS, where the listener does.
-    fn refusal_without_tls(&self) -> Vec<u8>;
+    fn tls_required_response(&self) -> Vec<u8>;
 
     /// A drain begins: requests that wait for something to happen are to be answered now.
     fn stop_waiting(&self);
 }
 
 /// What the connections of a listener share.
-struct Shared<P> {
+struct ListenerState<P> {
     protocol: P,
     tls: Option<Tls>,
-    closing: Closing,
+    closer: ConnectionCloser,
     metrics: ConnectionMetrics,
 }
 
@@ -75,13 +76,13 @@ pub async fn listen<P: Protocol>(
     options: ListenerOptions,
     shutdown: CancellationToken,
 ) -> usize {
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(ListenerState {
         protocol,
         tls: options.tls,
-        closing: Closing::default(),
+        closer: ConnectionCloser::default(),
         metrics: ConnectionMetrics::new(),
     });
-    let (places, probes) = (options.connections.0, Places::new(PROBES_MAX));
+    let (slots, probe_slots) = (options.connections.0, ConnectionSlots::new(PROBES_MAX));
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     let tracker = TaskTracker::new();
     loop {
@@ -89,34 +90,36 @@ pub async fn listen<P: Protocol>(
             biased;
             () = shutdown.cancelled() => break,
             _ = sweeps.tick() => {
-                places.sweep();
+                slots.sweep();
                 continue;
             }
             accepted = listener.accept() => accepted,
         };
         let stream = match accepted {
             Ok((stream, _)) => stream,
-            Err(error) if is_about_one_connection(&error) => continue,
+            Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        places.settle().await;
-        let taken = places
-            .take()
-            .map(|place| (place, Serves::All))
-            .or_else(|| Some((probes.take()?, Serves::Probes)));
+        slots.wait_for_evictions().await;
+        let admitted = slots
+            .acquire()
+            .map(|permit| (permit, AllowedRequests::All))
+            .or_else(|| Some((probe_slots.acquire()?, AllowedRequests::Probes)));
         let shared = Arc::clone(&shared);
-        match taken {
-            Some((place, serves)) => tracker.spawn(connection(shared, stream, place, serves)),
+        match admitted {
+            Some((permit, allowed)) => {
+                tracker.spawn(serve_connection(shared, stream, permit, allowed))
+            }
             None => {
-                shared.metrics.refused.increment(1);
+                shared.metrics.rejected.increment(1);
                 tracker.spawn(async move {
                     // A handshake costs too much for a client that is turned away.
                     if shared.tls.is_none() {
-                        shared.closing.refuse(stream, &shared.protocol.refusal()).await;
+                        shared.closer.reject(stream, &shared.protocol.overload_response()).await;
                     }
                 })
             }
@@ -125,15 +128,15 @@ pub async fn listen<P: Protocol>(
     drop(listener);
     tracker.close();
     shared.protocol.stop_waiting();
-    shared.closing.drain.now();
+    shared.closer.drain.trigger();
     if tokio::time::timeout(options.drain, tracker.wait()).await.is_err() {
-        shared.closing.cut.now();
+        shared.closer.abort.trigger();
         tracker.wait().await;
     }
-    shared.closing.cut_count()
+    shared.closer.aborted_count()
 }
 
-fn is_about_one_connection(error: &io::Error) -> bool {
+fn is_per_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -147,65 +150,65 @@ fn is_about_one_connection(error: &io::Error) -> bool {
     clippy::manual_async_fn,
     reason = "an `async fn` would keep its arguments twice for as long as the connection lives"
 )]
-fn connection<P: Protocol>(
-    shared: Arc<Shared<P>>,
+fn serve_connection<P: Protocol>(
+    shared: Arc<ListenerState<P>>,
     stream: TcpStream,
-    place: Place,
-    serves: Serves,
+    permit: ConnectionPermit,
+    allowed: AllowedRequests,
 ) -> impl Future<Output = ()> + Send {
     async move {
         shared.metrics.open.increment(1.0);
-        if place.evicts {
+        if permit.caused_eviction {
             shared.metrics.evicted.increment(1);
         }
-        if serves == Serves::Probes {
-            shared.metrics.refused.increment(1);
+        if allowed == AllowedRequests::Probes {
+            shared.metrics.rejected.increment(1);
         }
         // Without this, small answers wait for the peer's acknowledgements.
         let _ = stream.set_nodelay(true);
         'served: {
-            let (stream, place) = match &shared.tls {
+            let (stream, permit) = match &shared.tls {
                 // Boxed, or each connection would keep the memory of a handshake.
-                Some(tls) => match Box::pin(handshake(&shared, tls, stream, place)).await {
+                Some(tls) => match Box::pin(handshake(&shared, tls, stream, permit)).await {
                     Some(encrypted) => encrypted,
                     None => break 'served,
                 },
-                None => (Stream::Plain(stream), place),
+                None => (Stream::Plain(stream), permit),
             };
-            ready(&shared, stream, place, serves).await;
+            start_protocol(&shared, stream, permit, allowed).await;
         }
         shared.metrics.open.decrement(1.0);
     }
 }
 
-fn ready<P: Protocol>(
-    shared: &Shared<P>,
+fn start_protocol<P: Protocol>(
+    shared: &ListenerState<P>,
     stream: Stream,
-    place: Place,
-    serves: Serves,
+    permit: ConnectionPermit,
+    allowed: AllowedRequests,
 ) -> impl Future<Output = ()> + Send {
-    place.seat.ended();
-    shared.protocol.serve(stream, place, serves, &shared.closing)
+    permit.state.mark_idle();
+    shared.protocol.serve(stream, permit, allowed, &shared.closer)
 }
 
 /// `None` where the connection has ended with it.
 async fn handshake<P: Protocol>(
-    shared: &Shared<P>,
+    shared: &ListenerState<P>,
     tls: &Tls,
     stream: TcpStream,
-    place: Place,
-) -> Option<(Stream, Place)> {
-    match tls.accept(stream, &place, &shared.closing).await {
-        Handshake::Done(stream) => return Some((stream, place)),
+    permit: ConnectionPermit,
+) -> Option<(Stream, ConnectionPermit)> {
+    match tls.accept(stream, &permit, &shared.closer).await {
+        Handshake::Done(stream) => return Some((stream, permit)),
         Handshake::Plain(stream) => {
-            drop(place);
-            shared.closing.refuse(stream, &shared.protocol.refusal_without_tls()).await;
+            drop(permit);
+            shared.closer.reject(stream, &shared.protocol.tls_required_response()).await;
         }
         Handshake::Failed(error) => {
             shared.metrics.failed_handshakes.increment(1);
             tracing::debug!(%error, "a TLS handshake failed");
         }
-        Handshake::Gone => {}
+        Handshake::Closed => {}
     }
     None
 }

@@ -8,7 +8,7 @@ use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 pub(crate) struct ConnectionMetrics {
     pub(crate) open: Gauge,
     pub(crate) evicted: Counter,
-    pub(crate) refused: Counter,
+    pub(crate) rejected: Counter,
     pub(crate) failed_handshakes: Counter,
 }
 
@@ -30,7 +30,7 @@ impl ConnectionMetrics {
         Self {
             open: gauge!("kvstore_connections"),
             evicted: counter!("kvstore_connections_evicted_total"),
-            refused: counter!("kvstore_connections_refused_total"),
+            rejected: counter!("kvstore_connections_refused_total"),
             failed_handshakes: counter!("kvstore_tls_handshakes_failed_total"),
         }
     }

@@ -8,10 +8,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 
 use crate::{
-    closing::{Closing, End},
-    places::Place,
+    closer::{CloseReason, ConnectionCloser},
+    connection_limit::ConnectionPermit,
+    request_tracker::RequestTracker,
     stream::Stream,
-    watch::Watch,
 };
 
 /// The first byte that a TLS client sends (RFC 8446, 5.1).
@@ -34,7 +34,7 @@ pub(crate) enum Handshake {
     /// The client does not speak TLS.
     Plain(TcpStream),
     /// The connection has gone before anything was said, or is not wanted any more.
-    Gone,
+    Closed,
     Failed(io::Error),
 }
 
@@ -43,27 +43,27 @@ impl Tls {
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
-        place: &Place,
-        closing: &Closing,
+        permit: &ConnectionPermit,
+        closer: &ConnectionCloser,
     ) -> Handshake {
         let mut handshake = pin!(async {
             tokio::select! {
                 biased;
-                done = self.shake_hands(stream) => done.unwrap_or_else(Handshake::Failed),
+                done = self.perform_handshake(stream) => done.unwrap_or_else(Handshake::Failed),
                 () = tokio::time::sleep(self.handshake_timeout) => Handshake::Failed(io::ErrorKind::TimedOut.into()),
-                () = closing.drain.token.cancelled() => Handshake::Gone,
+                () = closer.drain.token.cancelled() => Handshake::Closed,
             }
         });
-        match closing.drive(place, &Watch::new(place), &mut handshake, |_| ()).await {
-            End::Protocol(ended) => ended,
-            End::Evicted | End::Cut => Handshake::Gone,
+        match closer.drive(permit, &RequestTracker::new(permit), &mut handshake, |_| ()).await {
+            CloseReason::Protocol(outcome) => outcome,
+            CloseReason::Evicted | CloseReason::Aborted => Handshake::Closed,
         }
     }
 
-    async fn shake_hands(&self, stream: TcpStream) -> io::Result<Handshake> {
+    async fn perform_handshake(&self, stream: TcpStream) -> io::Result<Handshake> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
-            return Ok(Handshake::Gone);
+            return Ok(Handshake::Closed);
         }
         if first != [HANDSHAKE_RECORD] {
             return Ok(Handshake::Plain(stream));

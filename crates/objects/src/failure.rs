@@ -4,48 +4,48 @@ use std::error::Error;
 
 /// The kind of a failure, which decides the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum StorageErrorKind {
     /// A setting, a right or the clock has to be corrected.
-    Wrong,
+    Misconfigured,
     /// The storage does not answer, or can't serve now.
     Unreachable,
 }
 
 /// The kind of an operation's error.
 #[must_use]
-pub fn fault(error: &object_store::Error) -> Fault {
-    match (cause::<Failure>(error), error) {
-        (Some(failure), _) => failure.fault,
-        (None, object_store::Error::NotFound { .. }) => Fault::Wrong,
-        (None, _) => Fault::Unreachable,
+pub fn error_kind(error: &object_store::Error) -> StorageErrorKind {
+    match (cause::<StorageFailure>(error), error) {
+        (Some(failure), _) => failure.kind,
+        (None, object_store::Error::NotFound { .. }) => StorageErrorKind::Misconfigured,
+        (None, _) => StorageErrorKind::Unreachable,
     }
 }
 
 /// An operation's error as a sentence, without the words that `object_store` puts before it.
 #[must_use]
 pub fn message(error: &object_store::Error) -> String {
-    cause::<Failure>(error).map_or_else(|| error.to_string(), ToString::to_string)
+    cause::<StorageFailure>(error).map_or_else(|| error.to_string(), ToString::to_string)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Failure {
-    pub(crate) fault: Fault,
+pub(crate) struct StorageFailure {
+    pub(crate) kind: StorageErrorKind,
     pub(crate) message: String,
 }
 
-impl Failure {
-    pub(crate) const fn wrong(message: String) -> Self {
-        Self { fault: Fault::Wrong, message }
+impl StorageFailure {
+    pub(crate) const fn misconfigured(message: String) -> Self {
+        Self { kind: StorageErrorKind::Misconfigured, message }
     }
 
     pub(crate) const fn unreachable(message: String) -> Self {
-        Self { fault: Fault::Unreachable, message }
+        Self { kind: StorageErrorKind::Unreachable, message }
     }
 }
 
-impl From<Failure> for object_store::Error {
-    fn from(failure: Failure) -> Self {
+impl From<StorageFailure> for object_store::Error {
+    fn from(failure: StorageFailure) -> Self {
         Self::Generic { store: "archive", source: Box::new(failure) }
     }
 }

@@ -2,21 +2,21 @@
 //!
 //! Knows S3 and directories. Must not know what an archive holds, nor read the environment.
 
-mod access;
+mod aws_settings;
 mod directory;
 mod failure;
-mod place;
+mod location;
 mod s3;
 
 use std::sync::Arc;
 
 use object_store::ObjectStore;
 
-use crate::place::Location;
+use crate::location::LocationTarget;
 
-pub use access::Access;
-pub use failure::{Fault, fault, message};
-pub use place::{Place, PlaceError};
+pub use aws_settings::AwsSettings;
+pub use failure::{StorageErrorKind, error_kind, message};
+pub use location::{ArchiveLocation, LocationError};
 
 /// The objects at a place, named from its path on. It does not touch the place, so that a server can start while that is away.
 ///
@@ -25,9 +25,14 @@ pub use place::{Place, PlaceError};
 ///
 /// # Errors
 /// The variables can't be used.
-pub fn open(place: &Place, access: &Access) -> Result<Arc<dyn ObjectStore>, PlaceError> {
-    Ok(match &place.0 {
-        Location::Directory(root) => Arc::new(directory::Directory::open(root)?),
-        Location::Bucket { name, prefix } => Arc::new(s3::open(place, name, prefix, access)?),
+pub fn open(
+    location: &ArchiveLocation,
+    access: &AwsSettings,
+) -> Result<Arc<dyn ObjectStore>, LocationError> {
+    Ok(match &location.0 {
+        LocationTarget::Directory(root) => Arc::new(directory::DirectoryStore::open(root)?),
+        LocationTarget::Bucket { name, prefix } => {
+            Arc::new(s3::open(location, name, prefix, access)?)
+        }
     })
 }

@@ -4,14 +4,14 @@
 
 mod boot_instant;
 mod database;
-mod json_mark;
+mod json_tag;
 mod limits;
 mod open;
 mod queued_write;
 mod redis_cache;
 
 pub use database::{
-    DatabaseFacts, DatabaseParts, Distributed, Migrate, Pooling, PoolingError, PostgresConfig,
+    DatabaseFacts, DatabaseParts, DistributeOutcome, Migrate, Pooling, PoolingError, PostgresConfig,
 };
 pub use open::{
     distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached,

@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use kvstore_storage::{BackingStore, Clock, OpenError, Store};
 
 use crate::{
-    database::{self, DatabaseFacts, Distributed, PostgresConfig, PostgresStore, TimeSource},
-    redis_cache::{self, CacheConfig, Cached, RedisFacts},
+    database::{self, DatabaseFacts, DistributeOutcome, PostgresConfig, PostgresStore, TimeSource},
+    redis_cache::{self, CacheConfig, CachedStore, RedisFacts},
 };
 
 /// Connects to a database and makes its tables where they are missing. A database that is away does not stop it: the store tells that
@@ -40,7 +40,7 @@ pub fn open_cached(
     backing_store: Arc<dyn BackingStore>,
     config: &CacheConfig,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    Ok(Arc::new(Cached::start(backing_store, config)?))
+    Ok(Arc::new(CachedStore::start(backing_store, config)?))
 }
 
 /// Makes or changes the tables of a database. Says how many migrations ran.
@@ -58,7 +58,7 @@ pub fn migrate_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<usi
 /// As for [`migrate_postgres`]; or the database has no Citus, or it refuses.
 pub fn distribute_postgres(
     config: PostgresConfig,
-) -> BoxFuture<'static, Result<(usize, Distributed), OpenError>> {
+) -> BoxFuture<'static, Result<(usize, DistributeOutcome), OpenError>> {
     Box::pin(database::distribute(config))
 }
 

@@ -48,6 +48,6 @@ pub(crate) struct WithdrawOnDrop<'a> {
 impl Drop for WithdrawOnDrop<'_> {
     fn drop(&mut self) {
         self.claim.withdraw();
-        self.metrics.queued(-1.0);
+        self.metrics.adjust_queue_len(-1.0);
     }
 }

@@ -1,16 +1,16 @@
 //! Deleting more keys than a transaction should hold: FLUSHDB, FLUSHALL, and the DEL of all that KEYS gave, by which many frameworks
 //! clear a cache. A batch at a time and without conditions, so that keys which expire meanwhile cause no conflict.
 
-use kvstore_service::{BatchAnswer, BatchItem, Caller, Right, Session};
+use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, Permission, Session};
 use kvstore_types::{
     Consistency, Item, Key, Mutation, Projection, WriteBatch, limits::BATCH_ITEMS_MAX,
 };
 
 use crate::{
-    command::{Answer, Call},
+    command::{Call, CommandResult},
     commands::flushed_databases,
     databases::Database,
-    error::Failure,
+    error::CommandError,
     listing::Listing,
     reply::Reply,
 };
@@ -21,19 +21,19 @@ pub(crate) async fn flush(
     caller: &Caller,
     selected: Database,
     call: &Call,
-) -> Answer {
+) -> CommandResult {
     let mut deleted = 0;
     for database in flushed_databases(call.spec.name, &call.arguments, selected)? {
-        let mut listing = Listing::new(caller, Right::Write, database, "", None)?;
+        let mut listing = Listing::new(caller, Permission::Write, database, "", None)?;
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let page = session.read_range(&query, Consistency::Linearizable).await?;
-            deleted += delete(
+            deleted += delete_batch(
                 session,
                 page.page
                     .entries
                     .into_iter()
                     .map(|entry| entry.key)
-                    .filter(|key| listing.shows(key)),
+                    .filter(|key| listing.includes(key)),
             )
             .await?;
             listing.advance(page.page.next)?;
@@ -54,24 +54,27 @@ pub(crate) async fn delete_all(
     caller: &Caller,
     database: Database,
     call: &Call,
-) -> Answer {
+) -> CommandResult {
     let keys =
         call.arguments.iter().map(|name| database.key(name)).collect::<Result<Vec<_>, _>>()?;
-    keys.iter().try_for_each(|key| caller.check_key(Right::Write, key))?;
+    keys.iter().try_for_each(|key| caller.check_key(Permission::Write, key))?;
     let mut deleted = 0;
     for keys in keys.chunks(BATCH_ITEMS_MAX) {
-        deleted += delete(session, keys.iter().cloned()).await?;
+        deleted += delete_batch(session, keys.iter().cloned()).await?;
     }
     Ok(Reply::count(deleted))
 }
 
 /// Deletes the keys of one batch, and counts those that were there.
-async fn delete(session: &Session<'_>, keys: impl Iterator<Item = Key>) -> Result<usize, Failure> {
+async fn delete_batch(
+    session: &Session<'_>,
+    keys: impl Iterator<Item = Key>,
+) -> Result<usize, CommandError> {
     let items = keys.map(|key| Item { key, mutation: Mutation::Delete, condition: None }).collect();
     let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(0) };
-    let BatchAnswer::Done { items, .. } = session.batch(batch).await? else { return Ok(0) };
+    let BatchOutcome::Committed { items, .. } = session.batch(batch).await? else { return Ok(0) };
     Ok(items
         .iter()
-        .filter(|item| matches!(item, BatchItem::Deleted { was_there: true, .. }))
+        .filter(|item| matches!(item, BatchItemOutcome::Deleted { existed: true, .. }))
         .count())
 }

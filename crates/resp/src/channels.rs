@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{Budget, Caller, Channel, Listener, Reservation, ServiceError, Session};
+use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
 use kvstore_types::{Entry, Revision};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -19,21 +19,21 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use crate::{
     deadline::Deadline,
-    error::Failure,
+    error::CommandError,
     escape,
     glob::Glob,
     mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, Message},
 };
 
 /// The longest wait for changes. A connection that needs the delivery task to catch up makes it read at most this much of the log again.
-const LISTEN_WAIT: Duration = Duration::from_millis(250);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const WATCH_TIMEOUT: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a message waits for memory before the slowest subscriber is disconnected.
 const MEMORY_WAIT: Duration = Duration::from_secs(2);
 /// If matching all patterns against a name can take more steps than this, it must neither hold the registry nor occupy an async worker.
 const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
-pub(crate) fn channel(name: &[u8]) -> Result<Channel, Failure> {
+pub(crate) fn channel(name: &[u8]) -> Result<Channel, CommandError> {
     let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4)
         .then(|| Channel::new(&escape::to_text(name)))
         .flatten();
@@ -64,7 +64,7 @@ pub(crate) struct Subscription {
 
 /// The subscriptions that a transaction has counted, by their id. None of them can end before the transaction drops this.
 #[derive(Default)]
-pub(crate) struct Counted(HashMap<u64, TaskTrackerToken>);
+pub(crate) struct CountedReceivers(HashMap<u64, TaskTrackerToken>);
 
 /// The subscribers of a node.
 pub(crate) struct Channels {
@@ -83,11 +83,11 @@ type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 struct Registry {
     channels: Subscribers,
     patterns: Subscribers,
-    is_listening: bool,
+    is_delivering: bool,
 }
 
 impl Registry {
-    const fn of(&mut self, topic: Topic) -> &mut Subscribers {
+    const fn subscribers_mut(&mut self, topic: Topic) -> &mut Subscribers {
         match topic {
             Topic::Channel => &mut self.channels,
             Topic::Pattern => &mut self.patterns,
@@ -113,9 +113,9 @@ impl Channels {
         (connection, mailbox): (u64, &Arc<Mailbox>),
     ) -> Result<Arc<Subscription>, ServiceError> {
         let mut registry = self.registry.lock();
-        if !registry.is_listening && session.keeps_changes() {
-            tokio::spawn(Arc::clone(self).listen(session.listen_for_messages()?));
-            registry.is_listening = true;
+        if !registry.is_delivering && session.has_change_feed() {
+            tokio::spawn(Arc::clone(self).run_delivery(session.watch_messages()?));
+            registry.is_delivering = true;
         }
         let subscription = Subscription {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
@@ -128,7 +128,7 @@ impl Channels {
         };
         Ok(Arc::clone(
             registry
-                .of(topic)
+                .subscribers_mut(topic)
                 .entry(name)
                 .or_default()
                 .entry(connection)
@@ -139,22 +139,22 @@ impl Channels {
     /// After this call, the subscription adds no more messages to its mailbox.
     pub(crate) fn unsubscribe(&self, topic: Topic, name: &Bytes, connection: u64) {
         let mut registry = self.registry.lock();
-        let subscribers = registry.of(topic);
-        let Some(of_name) = subscribers.get_mut(name) else { return };
-        if let Some(subscription) = of_name.remove(&connection) {
+        let subscribers = registry.subscribers_mut(topic);
+        let Some(by_connection) = subscribers.get_mut(name) else { return };
+        if let Some(subscription) = by_connection.remove(&connection) {
             subscription.is_cancelled.store(true, Ordering::Relaxed);
         }
-        if of_name.is_empty() {
+        if by_connection.is_empty() {
             subscribers.remove(name);
         }
     }
 
     pub(crate) fn names(&self, topic: Topic) -> Vec<Bytes> {
-        self.registry.lock().of(topic).keys().cloned().collect()
+        self.registry.lock().subscribers_mut(topic).keys().cloned().collect()
     }
 
     pub(crate) fn name_count(&self, topic: Topic) -> usize {
-        self.registry.lock().of(topic).len()
+        self.registry.lock().subscribers_mut(topic).len()
     }
 
     pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
@@ -170,9 +170,9 @@ impl Channels {
         &self,
         name: &[u8],
         channel: &Channel,
-        counted: &mut Counted,
+        counted: &mut CountedReceivers,
         deadline: &Deadline,
-    ) -> Result<usize, Failure> {
+    ) -> Result<usize, CommandError> {
         let will_receive = |subscription: &Arc<Subscription>| {
             // The token is taken before the check. Either the subscriber waits for the token, or the check sees that it is leaving.
             let token = subscription.publishers.token();
@@ -197,17 +197,17 @@ impl Channels {
         name: &[u8],
         channel: &Channel,
         deadline: Option<&Deadline>,
-    ) -> Result<Vec<Arc<Subscription>>, Failure> {
+    ) -> Result<Vec<Arc<Subscription>>, CommandError> {
         let mut registry = self.registry.lock();
         let patterns =
             if registry.patterns.keys().map(Bytes::len).sum::<usize>().saturating_mul(name.len())
                 <= INLINE_MATCH_STEPS_MAX
             {
-                matching(registry.patterns.keys(), name, deadline)?
+                matching_patterns(registry.patterns.keys(), name, deadline)?
             } else {
                 let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
                 MutexGuard::unlocked(&mut registry, || {
-                    tokio::task::block_in_place(|| matching(all.iter(), name, deadline))
+                    tokio::task::block_in_place(|| matching_patterns(all.iter(), name, deadline))
                 })?
             };
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
@@ -221,18 +221,18 @@ impl Channels {
 
     /// Delivers messages until no subscriber is left, or until the change feed fails with an error that is not retryable, as it does
     /// on a node that was removed from its cluster. The remaining subscribers are then disconnected.
-    async fn listen(self: Arc<Self>, mut listener: Listener) {
+    async fn run_delivery(self: Arc<Self>, mut watcher: Watcher) {
         let mut awaited = self.awaited.subscribe();
         for round in 1.. {
-            let record = listener.place().feed.record;
+            let record = watcher.cursor().feed.record;
             self.delivered.send_replace(record);
             // A waiting read only reports its progress when it finds a message, so it is replaced by one that does not wait.
             let page = if *awaited.borrow_and_update() > record {
-                listener.next(Duration::ZERO).await
+                watcher.next(Duration::ZERO).await
             } else {
                 tokio::select! {
                     biased;
-                    page = listener.next(LISTEN_WAIT) => page,
+                    page = watcher.next(WATCH_TIMEOUT) => page,
                     _ = awaited.changed() => continue,
                 }
             };
@@ -246,7 +246,7 @@ impl Channels {
                     true
                 }
                 Err(error) if error.is_retryable() => {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     true
                 }
                 Ok(None) | Err(_) => false,
@@ -254,7 +254,7 @@ impl Channels {
             let mut registry = self.registry.lock();
             if !can_continue || registry.all().next().is_none() {
                 registry.all().for_each(|(_, subscription)| subscription.mailbox.fail());
-                registry.is_listening = false;
+                registry.is_delivering = false;
                 return;
             }
         }
@@ -270,13 +270,17 @@ impl Channels {
         if receivers.is_empty() {
             return;
         }
-        let Some(share) = self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await
+        let Some(reservation) =
+            self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await
         else {
             return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
         };
         // The payload is copied, because otherwise an unread message would keep its whole page of changes in memory.
-        let message =
-            Arc::new(Message { channel: name, payload: Bytes::copy_from_slice(payload), share });
+        let message = Arc::new(Message {
+            channel: name,
+            payload: Bytes::copy_from_slice(payload),
+            reservation,
+        });
         for subscription in receivers {
             subscription.mailbox.put(
                 (subscription.pattern.clone(), Arc::clone(&message)),
@@ -291,11 +295,11 @@ impl Channels {
     async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let started = Instant::now();
         loop {
-            if let Some(share) = self.budget.reserve(bytes as u64) {
-                return Some(share);
+            if let Some(reservation) = self.budget.reserve(bytes as u64) {
+                return Some(reservation);
             }
             if started.elapsed() < MEMORY_WAIT {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             } else {
                 let registry = self.registry.lock();
                 let longest = registry
@@ -309,11 +313,11 @@ impl Channels {
 }
 
 /// The patterns that match a channel's name. It can fail only if there is a deadline.
-fn matching<'a>(
+fn matching_patterns<'a>(
     patterns: impl Iterator<Item = &'a Bytes>,
     name: &[u8],
     deadline: Option<&Deadline>,
-) -> Result<Vec<Bytes>, Failure> {
+) -> Result<Vec<Bytes>, CommandError> {
     let mut found = Vec::new();
     for pattern in patterns {
         let glob = Glob::new(pattern)?;

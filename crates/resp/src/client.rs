@@ -15,9 +15,9 @@ pub(crate) struct Client {
     pub(crate) database: Database,
     pub(crate) version: Version,
     pub(crate) consistency: Consistency,
-    pub(crate) replies: Replies,
+    pub(crate) reply_mode: ReplyMode,
     /// Set by CLIENT NO-EVICT: it keeps its place while it is idle.
-    pub(crate) keeps_place: bool,
+    pub(crate) no_evict: bool,
     /// The password of the last AUTH that succeeded, and its token's name.
     pub(crate) token: Option<Box<[u8]>>,
     pub(crate) user: Box<str>,
@@ -28,7 +28,7 @@ pub(crate) struct Client {
 
 /// What CLIENT REPLY has set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Replies {
+pub(crate) enum ReplyMode {
     On,
     Off,
     /// So many are left out.
@@ -44,8 +44,8 @@ impl Client {
             database: Database::default(),
             version: Version::default(),
             consistency: Consistency::default(),
-            replies: Replies::On,
-            keeps_place: false,
+            reply_mode: ReplyMode::On,
+            no_evict: false,
             token: None,
             user: Box::default(),
             name: Box::default(),
@@ -55,18 +55,18 @@ impl Client {
     }
 
     /// Whether the next reply is sent.
-    pub(crate) const fn takes_reply(&mut self) -> bool {
-        match self.replies {
-            Replies::On => return true,
-            Replies::Off => {}
-            Replies::Skip(0 | 1) => self.replies = Replies::On,
-            Replies::Skip(left) => self.replies = Replies::Skip(left - 1),
+    pub(crate) const fn should_send_reply(&mut self) -> bool {
+        match self.reply_mode {
+            ReplyMode::On => return true,
+            ReplyMode::Off => {}
+            ReplyMode::Skip(0 | 1) => self.reply_mode = ReplyMode::On,
+            ReplyMode::Skip(remaining) => self.reply_mode = ReplyMode::Skip(remaining - 1),
         }
         false
     }
 
     /// Its line of CLIENT LIST.
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn info_line(&self) -> String {
         let Self { id, name, library, library_version, .. } = self;
         format!(
             "id={id} addr={} name={name} age={} flags={} db={} user={} resp={} lib-name={library} lib-ver={library_version}\n",

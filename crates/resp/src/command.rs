@@ -3,15 +3,15 @@
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_service::{Need, View};
+use kvstore_service::{ReadRequirement, TransactionView};
 use kvstore_types::Key;
 
 use crate::{
-    channels::Counted,
+    channels::CountedReceivers,
     client::Client,
     databases::Database,
     deadline::Deadline,
-    error::{Failure, NOT_INTEGER},
+    error::{CommandError, NOT_INTEGER},
     hash_cache::HashCache,
     memory_meter::MemoryMeter,
     node::Node,
@@ -22,14 +22,14 @@ use crate::{
 /// Copying this many bytes counts as one step of work.
 const STEP_BYTES: usize = 256;
 
-pub(crate) type Answer = Result<Reply, Failure>;
+pub(crate) type CommandResult = Result<Reply, CommandError>;
 
 /// Runs a command on its arguments, which do not include its name. It may run again, and must change nothing but its context.
-pub(crate) type Handler = fn(&mut Context<'_>, &[Bytes]) -> Answer;
+pub(crate) type Handler = fn(&mut Context<'_>, &[Bytes]) -> CommandResult;
 
 /// How a command is run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CommandKind {
     /// It needs no entries, and a script may call it.
     Plain,
     /// It is about the connection or the server.
@@ -69,34 +69,36 @@ pub(crate) enum Keys {
 
 /// A row of the table.
 #[derive(Debug)]
-pub(crate) struct Spec {
+pub(crate) struct CommandSpec {
     pub(crate) name: &'static str,
     /// As in Redis: the arguments with the name; negative for "at least".
     pub(crate) arity: i8,
-    pub(crate) kind: Kind,
+    pub(crate) kind: CommandKind,
     pub(crate) keys: Keys,
-    pub(crate) need: Need,
+    pub(crate) need: ReadRequirement,
     pub(crate) handler: Handler,
 }
 
-impl Spec {
+impl CommandSpec {
     /// Whether it takes so many arguments, its name included.
-    pub(crate) fn takes(&self, arguments: usize) -> bool {
-        takes(self.arity, arguments)
+    pub(crate) fn accepts(&self, arguments: usize) -> bool {
+        arity_allows(self.arity, arguments)
     }
 
     pub(crate) const fn writes(&self) -> bool {
-        matches!(self.kind, Kind::Write | Kind::Transfer | Kind::Flush)
+        matches!(self.kind, CommandKind::Write | CommandKind::Transfer | CommandKind::Flush)
     }
 
     /// Whether it, or a command after it in a transaction, may use keys that are not known beforehand.
     pub(crate) fn may_block(&self) -> bool {
-        matches!(self.kind, Kind::Transfer | Kind::Listing | Kind::Flush | Kind::Script)
-            || self.name == "select"
+        matches!(
+            self.kind,
+            CommandKind::Transfer | CommandKind::Listing | CommandKind::Flush | CommandKind::Script
+        ) || self.name == "select"
     }
 
     /// Whether it is one of the hash commands, which work on the hash cache.
-    pub(crate) fn is_on_hash(&self) -> bool {
+    pub(crate) fn is_hash_command(&self) -> bool {
         self.keys == Keys::First && self.name.starts_with('h')
     }
 
@@ -116,7 +118,7 @@ impl Spec {
         }
     }
 
-    pub(crate) fn names<'a>(
+    pub(crate) fn key_names<'a>(
         &self,
         arguments: &'a [Bytes],
     ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
@@ -139,7 +141,7 @@ impl Spec {
 /// A command with its arguments.
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) spec: &'static Spec,
+    pub(crate) spec: &'static CommandSpec,
     pub(crate) arguments: Vec<Bytes>,
 }
 
@@ -160,38 +162,41 @@ impl Call {
     }
 
     /// Its keys. One that is not valid is left to the handler, which refuses it.
-    pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, Need)> {
-        let answers_value =
+    pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, ReadRequirement)> {
+        let returns_value =
             || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
-        let need =
-            if self.spec.name == "set" && !answers_value() { Need::Header } else { self.spec.need };
+        let need = if self.spec.name == "set" && !returns_value() {
+            ReadRequirement::Header
+        } else {
+            self.spec.need
+        };
         self.spec
-            .names(&self.arguments)
+            .key_names(&self.arguments)
             .filter_map(move |name| Some((database.key(name).ok()?, need)))
     }
 }
 
 /// The commands, by their names.
-pub(crate) struct Table {
-    pub(crate) specs: &'static [Spec],
-    places: HashMap<&'static [u8], usize>,
+pub(crate) struct CommandTable {
+    pub(crate) specs: &'static [CommandSpec],
+    indexes: HashMap<&'static [u8], usize>,
 }
 
-impl Table {
-    pub(crate) fn new(specs: &'static [Spec]) -> Self {
+impl CommandTable {
+    pub(crate) fn new(specs: &'static [CommandSpec]) -> Self {
         Self {
             specs,
-            places: specs
+            indexes: specs
                 .iter()
                 .enumerate()
-                .map(|(place, spec)| (spec.name.as_bytes(), place))
+                .map(|(index, spec)| (spec.name.as_bytes(), index))
                 .collect(),
         }
     }
 
     /// A command with its place in the table.
-    pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static Spec)> {
-        let place = match name {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static CommandSpec)> {
+        let index = match name {
             b"GET" | b"get" => 0,
             b"SET" | b"set" => 1,
             _ => {
@@ -199,29 +204,29 @@ impl Table {
                 let lowered = buffer.get_mut(..name.len())?;
                 lowered.copy_from_slice(name);
                 lowered.make_ascii_lowercase();
-                *self.places.get(&*lowered)?
+                *self.indexes.get(&*lowered)?
             }
         };
-        Some((place, self.specs.get(place)?))
+        Some((index, self.specs.get(index)?))
     }
 }
 
 /// The state that the commands of one transaction, or of one group of reads, share in addition to their view.
 #[derive(Default)]
-pub(crate) struct RunState {
+pub(crate) struct GroupState {
     pub(crate) hashes: HashCache,
     /// The memory of the replies so far.
     pub(crate) meter: MemoryMeter,
-    pub(crate) counted: Counted,
+    pub(crate) counted: CountedReceivers,
 }
 
 /// What a command works on.
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
-    pub(crate) table: &'static Table,
+    pub(crate) table: &'static CommandTable,
     pub(crate) client: &'a mut Arc<Client>,
-    pub(crate) view: &'a mut View,
-    pub(crate) state: &'a mut RunState,
+    pub(crate) view: &'a mut TransactionView,
+    pub(crate) state: &'a mut GroupState,
     pub(crate) deadline: &'a Deadline,
 }
 
@@ -232,7 +237,7 @@ impl Context<'_> {
     }
 
     /// The key of a name in the client's database. It also checks the deadline, because every loop over keys calls it.
-    pub(crate) fn key(&self, name: &[u8]) -> Result<Key, Failure> {
+    pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
         self.check_deadline()?;
         self.client.database.key(name)
     }
@@ -242,12 +247,12 @@ impl Context<'_> {
         self.view.now().as_micros() / 1_000
     }
 
-    pub(crate) fn check_deadline(&self) -> Result<(), Failure> {
+    pub(crate) fn check_deadline(&self) -> Result<(), CommandError> {
         self.deadline.check()
     }
 
     /// Counts memory that the command's reply needs. A command calls this while it builds a reply that can be large.
-    pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), CommandError> {
         self.state.meter.add(&self.node.reply_budget, bytes)
     }
 
@@ -261,8 +266,8 @@ impl Context<'_> {
     }
 
     /// Runs a command whole or not at all.
-    pub(crate) fn call(&mut self, spec: &Spec, arguments: &[Bytes]) -> Answer {
-        if spec.is_on_hash() {
+    pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
+        if spec.is_hash_command() {
             return (spec.handler)(self, arguments);
         }
         // This must happen before the savepoint. Otherwise a failure of the command would also undo the earlier changes to the hashes.
@@ -271,14 +276,18 @@ impl Context<'_> {
     }
 
     /// Writes back the cached hashes that a command can see or overwrite.
-    fn write_hashes_for(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(), Failure> {
+    fn write_hashes_for(
+        &mut self,
+        spec: &CommandSpec,
+        arguments: &[Bytes],
+    ) -> Result<(), CommandError> {
         let (hashes, database) = (&mut self.state.hashes, self.client.database);
         match spec.kind {
             _ if hashes.is_empty() || spec.ignores_value() => Ok(()),
-            Kind::Script => hashes.write_all(self.view),
-            Kind::Transfer | Kind::Flush => hashes.evict_all(self.view),
+            CommandKind::Script => hashes.write_all(self.view),
+            CommandKind::Transfer | CommandKind::Flush => hashes.evict_all(self.view),
             _ => spec
-                .names(arguments)
+                .key_names(arguments)
                 .filter_map(|name| database.key(name).ok())
                 .try_for_each(|key| hashes.evict(self.view, &key)),
         }
@@ -286,23 +295,23 @@ impl Context<'_> {
 }
 
 /// Whether an arity takes so many words.
-pub(crate) const fn takes(arity: i8, words: usize) -> bool {
-    let least = arity.unsigned_abs() as usize;
-    words == least || (arity < 0 && words > least)
+pub(crate) const fn arity_allows(arity: i8, argument_count: usize) -> bool {
+    let minimum = arity.unsigned_abs() as usize;
+    argument_count == minimum || (arity < 0 && argument_count > minimum)
 }
 
 /// An option's or a subcommand's name in lower case. One that is too long to be any is cut.
-pub(crate) fn word(argument: &[u8]) -> String {
+pub(crate) fn keyword(argument: &[u8]) -> String {
     argument.iter().take(32).map(|byte| char::from(byte.to_ascii_lowercase())).collect()
 }
 
-pub(crate) fn whole_number(argument: &[u8]) -> Result<i64, Failure> {
+pub(crate) fn parse_integer(argument: &[u8]) -> Result<i64, CommandError> {
     integer(argument).ok_or(NOT_INTEGER)
 }
 
 /// The first arguments, which the arity guarantees, and the rest.
 pub(crate) fn split<const N: usize>(
     arguments: &[Bytes],
-) -> Result<(&[Bytes; N], &[Bytes]), Failure> {
+) -> Result<(&[Bytes; N], &[Bytes]), CommandError> {
     arguments.split_first_chunk().ok_or(crate::error::SYNTAX)
 }

@@ -14,11 +14,11 @@ use kvstore_types::{Key, Revision};
 
 use crate::{
     channels::{Subscription, Topic},
-    client::{Client, Replies},
-    command::{Answer, Call, Keys, Spec},
-    error::{Failure, shown},
+    client::{Client, ReplyMode},
+    command::{Call, CommandResult, CommandSpec, Keys},
+    error::{CommandError, display_bytes},
     mailbox::Mailbox,
-    metrics::Metrics,
+    metrics::CommandMetrics,
     node::Node,
     reply::Reply,
     socket::Socket,
@@ -28,25 +28,28 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
     /// Its row, and the place of that in the table; past its end for an unknown command.
-    pub(crate) spec: Option<&'static Spec>,
-    pub(crate) place: usize,
+    pub(crate) spec: Option<&'static CommandSpec>,
+    pub(crate) table_index: usize,
     pub(crate) bytes: &'a Bytes,
     /// Where its name and arguments are in the bytes.
-    pub(crate) words: &'a [Range<usize>],
+    pub(crate) argument_ranges: &'a [Range<usize>],
 }
 
 impl<'a> Request<'a> {
-    pub(crate) fn word(&self, index: usize) -> &'a [u8] {
-        self.words.get(index).and_then(|word| self.bytes.get(word.clone())).unwrap_or_default()
+    pub(crate) fn range(&self, index: usize) -> &'a [u8] {
+        self.argument_ranges
+            .get(index)
+            .and_then(|range| self.bytes.get(range.clone()))
+            .unwrap_or_default()
     }
 
     /// Its row, where it is known and has as many arguments as it takes.
-    pub(crate) fn valid_spec(&self) -> Option<&'static Spec> {
-        self.spec.filter(|spec| spec.takes(self.words.len()))
+    pub(crate) fn valid_spec(&self) -> Option<&'static CommandSpec> {
+        self.spec.filter(|spec| spec.accepts(self.argument_ranges.len()))
     }
 
     pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
-        self.words.iter().skip(1).map(|word| self.bytes.slice(word.clone()))
+        self.argument_ranges.iter().skip(1).map(|range| self.bytes.slice(range.clone()))
     }
 
     pub(crate) fn call(&self) -> Option<Call> {
@@ -54,34 +57,38 @@ impl<'a> Request<'a> {
     }
 
     /// Why it has no valid row.
-    pub(crate) fn fault(&self) -> Failure {
+    pub(crate) fn validation_error(&self) -> CommandError {
         if let Some(spec) = self.spec {
-            return Failure::arity(spec.name);
+            return CommandError::arity(spec.name);
         }
-        let mut first = String::new();
-        for word in (1..self.words.len()).map(|index| self.word(index)) {
-            let Some(room @ 1..) = 128_usize.checked_sub(first.len()) else { break };
-            first += &format!("'{}' ", shown(word.get(..room).unwrap_or(word)));
+        let mut preview = String::new();
+        for argument in (1..self.argument_ranges.len()).map(|index| self.range(index)) {
+            let Some(remaining @ 1..) = 128_usize.checked_sub(preview.len()) else { break };
+            preview +=
+                &format!("'{}' ", display_bytes(argument.get(..remaining).unwrap_or(argument)));
         }
-        format!("ERR unknown command '{}', with args beginning with: {first}", shown(self.word(0)))
-            .into()
+        format!(
+            "ERR unknown command '{}', with args beginning with: {preview}",
+            display_bytes(self.range(0))
+        )
+        .into()
     }
 }
 
 /// The commands between MULTI and EXEC.
-pub(crate) struct Queue {
+pub(crate) struct TransactionQueue {
     pub(crate) calls: Vec<Call>,
-    pub(crate) share: Reservation,
+    pub(crate) reservation: Reservation,
     /// One was refused, so EXEC runs none.
     pub(crate) is_aborted: bool,
 }
 
 /// The keys of WATCH, each with the revision that it had.
-pub(crate) struct Watched {
+pub(crate) struct WatchedKeys {
     pub(crate) keys: Vec<(Key, Option<Revision>)>,
     /// A WATCH was refused. The client may have sent its transaction already, which must not run unguarded.
-    pub(crate) is_broken: bool,
-    pub(crate) share: Reservation,
+    pub(crate) has_failed: bool,
+    pub(crate) reservation: Reservation,
 }
 
 /// What a connection has subscribed to; never empty between two commands.
@@ -94,28 +101,28 @@ pub(crate) struct Subscriptions {
 
 pub(crate) struct Connection<'a> {
     pub(crate) node: &'a Arc<Node>,
-    pub(crate) metrics: &'a Metrics,
+    pub(crate) metrics: &'a CommandMetrics,
     pub(crate) socket: Socket,
     pub(crate) client: Arc<Client>,
     pub(crate) callers: CallerCache,
-    pub(crate) queue: Option<Box<Queue>>,
-    pub(crate) watched: Option<Box<Watched>>,
+    pub(crate) queue: Option<Box<TransactionQueue>>,
+    pub(crate) watched: Option<Box<WatchedKeys>>,
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
     /// Since when the rest of a command is awaited.
     pub(crate) incomplete_since: Option<Instant>,
     /// It ends once its replies are sent.
-    pub(crate) is_ending: bool,
+    pub(crate) is_closing: bool,
 }
 
 impl Connection<'_> {
     /// The caller, as long as the connection's token is good.
-    pub(crate) fn caller(&mut self) -> Result<Arc<Caller>, Failure> {
+    pub(crate) fn caller(&mut self) -> Result<Arc<Caller>, CommandError> {
         Ok(Arc::clone(self.callers.caller(&self.node.service, self.client.token.as_deref())?))
     }
 
     /// Whether it has shown a token, or needs none. The token may have ended since.
     pub(crate) fn has_token(&self) -> bool {
-        self.client.token.is_some() || !self.node.service.known_tokens().has_own()
+        self.client.token.is_some() || !self.node.service.token_cache().has_root()
     }
 
     /// Shows the client's settings to CLIENT LIST.
@@ -124,29 +131,33 @@ impl Connection<'_> {
     }
 
     /// Answers a command.
-    pub(crate) async fn answer(&mut self, request: &Request<'_>, answer: Answer) -> io::Result<()> {
-        let reply = answer.unwrap_or_else(Failure::into_reply);
+    pub(crate) async fn result(
+        &mut self,
+        request: &Request<'_>,
+        result: CommandResult,
+    ) -> io::Result<()> {
+        let reply = result.unwrap_or_else(CommandError::into_reply);
         let error = if let Reply::Error(text) = &reply {
             text.split(|byte| *byte == b' ').next()
         } else {
             None
         };
-        self.metrics.count(request.place, error.is_some(), 1);
+        self.metrics.count(request.table_index, error.is_some(), 1);
         if error.is_some() {
             self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
         }
         self.log(request, error);
-        let takes_reply =
-            self.client.replies == Replies::On || Arc::make_mut(&mut self.client).takes_reply();
-        if takes_reply { self.socket.send(reply, self.client.version).await } else { Ok(()) }
+        let should_send = self.client.reply_mode == ReplyMode::On
+            || Arc::make_mut(&mut self.client).should_send_reply();
+        if should_send { self.socket.send(reply, self.client.version).await } else { Ok(()) }
     }
 
     /// Counts and logs commands of one name whose replies are in the socket's buffer already.
-    pub(crate) fn answered(&self, requests: &[Request<'_>]) {
+    pub(crate) fn record_replies(&self, requests: &[Request<'_>]) {
         requests
             .first()
             .into_iter()
-            .for_each(|first| self.metrics.count(first.place, false, requests.len()));
+            .for_each(|first| self.metrics.count(first.table_index, false, requests.len()));
         if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
             requests.iter().for_each(|request| self.log(request, None));
         }
@@ -159,8 +170,8 @@ impl Connection<'_> {
             peer = self.client.peer.map(tracing::field::display),
             token = Some(&*self.client.user).filter(|user| !user.is_empty()),
             command = request.spec.map_or("unknown", |spec| spec.name),
-            key = request.spec.filter(|spec| !matches!(spec.keys, Keys::None | Keys::Counted)).map(|_| tracing::field::debug(shown(request.word(1)))),
-            error = error.map(|word| tracing::field::debug(shown(word))),
+            key = request.spec.filter(|spec| !matches!(spec.keys, Keys::None | Keys::Counted)).map(|_| tracing::field::debug(display_bytes(request.range(1)))),
+            error = error.map(|code| tracing::field::debug(display_bytes(code))),
             "answered"
         );
     }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use kvstore_types::{Key, limits::KEY_CHARS_MAX};
 
 use crate::{
-    error::{Failure, NOT_INTEGER},
+    error::{CommandError, NOT_INTEGER},
     escape,
     limits::DATABASES,
     numbers::integer,
@@ -21,11 +21,11 @@ const PREFIXES: [&str; DATABASES as usize] = [
 pub(crate) struct Database(u8);
 
 impl Database {
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, Failure> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, CommandError> {
         let number = u8::try_from(integer(text).ok_or(NOT_INTEGER)?)
             .ok()
             .filter(|number| *number < DATABASES);
-        number.map(Self).ok_or(Failure::text("ERR DB index is out of range"))
+        number.map(Self).ok_or(CommandError::text("ERR DB index is out of range"))
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Self> {
@@ -41,7 +41,7 @@ impl Database {
     }
 
     /// The text of a name's key.
-    pub(crate) fn text(self, name: &[u8]) -> Result<Cow<'_, str>, Failure> {
+    pub(crate) fn text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
         let limit = KEY_CHARS_MAX - self.prefix().len();
         // A character has four bytes at most: a longer name is refused unread.
         let text = (1..=limit * 4).contains(&name.len()).then(|| escape::to_text(name));
@@ -56,7 +56,7 @@ impl Database {
         }
     }
 
-    pub(crate) fn key(self, name: &[u8]) -> Result<Key, Failure> {
+    pub(crate) fn key(self, name: &[u8]) -> Result<Key, CommandError> {
         Key::new(&self.text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 
@@ -66,7 +66,7 @@ impl Database {
     }
 
     /// The database that a key belongs to. For a prefix, it is the database of all keys with that prefix, or 0 if they can differ.
-    pub(crate) fn of(text: &str) -> Self {
+    pub(crate) fn containing(text: &str) -> Self {
         let other = text
             .starts_with("db")
             .then(|| Self::all().skip(1).find(|database| text.starts_with(database.prefix())));

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{Failure, TOO_LONG};
+use crate::error::{CommandError, TIMED_OUT};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Deadline {
@@ -17,8 +17,8 @@ impl Deadline {
         Self { at, abandoned: None }
     }
 
-    pub(crate) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), CommandError> {
         let is_abandoned = self.abandoned.as_ref().is_some_and(CancellationToken::is_cancelled);
-        if Instant::now() < self.at && !is_abandoned { Ok(()) } else { Err(TOO_LONG) }
+        if Instant::now() < self.at && !is_abandoned { Ok(()) } else { Err(TIMED_OUT) }
     }
 }

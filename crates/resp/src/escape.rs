@@ -5,21 +5,23 @@
 
 use std::borrow::Cow;
 
-const FIRST: u32 = 0x10_FE00;
+const ESCAPE_BASE: u32 = 0x10_FE00;
 /// The first byte of those characters.
-const LEAD: u8 = 0xF4;
+const ESCAPE_LEAD_BYTE: u8 = 0xF4;
 
 pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
-    if !bytes.iter().fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == LEAD))
+    if !bytes
+        .iter()
+        .fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == ESCAPE_LEAD_BYTE))
         && let Ok(text) = std::str::from_utf8(bytes)
     {
         return Cow::Borrowed(text);
     }
-    let escaped = |byte: u8| char::from_u32(FIRST + u32::from(byte));
+    let escaped = |byte: u8| char::from_u32(ESCAPE_BASE + u32::from(byte));
     let mut text = String::with_capacity(bytes.len() + 16);
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            if character == '\0' || byte_of(character).is_some() {
+            if character == '\0' || unescape_char(character).is_some() {
                 text.extend(character.encode_utf8(&mut [0; 4]).bytes().filter_map(escaped));
             } else {
                 text.push(character);
@@ -32,7 +34,7 @@ pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Whether [`to_bytes`] may return something other than the bytes of the text.
 pub(crate) fn has_escapes(text: &str) -> bool {
-    text.as_bytes().contains(&LEAD)
+    text.as_bytes().contains(&ESCAPE_LEAD_BYTE)
 }
 
 pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
@@ -41,7 +43,7 @@ pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
     }
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
-        match byte_of(character) {
+        match unescape_char(character) {
             Some(byte) => bytes.push(byte),
             None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
         }
@@ -49,8 +51,8 @@ pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
     bytes
 }
 
-fn byte_of(character: char) -> Option<u8> {
-    u8::try_from(u32::from(character).checked_sub(FIRST)?)
+fn unescape_char(character: char) -> Option<u8> {
+    u8::try_from(u32::from(character).checked_sub(ESCAPE_BASE)?)
         .ok()
         .filter(|byte| *byte == 0 || !byte.is_ascii())
 }
@@ -60,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_bytes_come_back() {
-        let special = [0, b'a', 0x80, 0x8F, 0xB8, 0xBA, 0xBF, 0xC3, LEAD, 0xFF];
+    fn arbitrary_bytes_round_trip() {
+        let special = [0, b'a', 0x80, 0x8F, 0xB8, 0xBA, 0xBF, 0xC3, ESCAPE_LEAD_BYTE, 0xFF];
         for number in 0..100_000_usize {
             let bytes: Vec<u8> =
-                (0..5).map(|place| special[number / 10_usize.pow(place) % 10]).collect();
+                (0..5).map(|digit| special[number / 10_usize.pow(digit) % 10]).collect();
             let text = to_text(&bytes);
             assert!(!text.contains('\0'), "{bytes:?}");
             assert_eq!(to_bytes(&text), bytes);

@@ -10,49 +10,50 @@ use kvstore_types::{
 };
 
 use crate::{
-    command::{Answer, Call, Context, Kind},
-    connection::{Connection, Queue, Watched},
-    error::Failure,
+    command::{Call, CommandKind, CommandResult, Context},
+    connection::{Connection, TransactionQueue, WatchedKeys},
+    error::CommandError,
     limits::RETRIES_MAX,
     reply::Reply,
-    runs::{Answers, Plan},
+    writes::{CommandResults, TransactionPlan},
 };
 
 impl Connection<'_> {
-    pub(crate) fn multi(&mut self) -> Answer {
+    pub(crate) fn multi(&mut self) -> CommandResult {
         if self.queue.is_some() {
-            return Err(Failure::text("ERR MULTI calls can not be nested"));
+            return Err(CommandError::text("ERR MULTI calls can not be nested"));
         }
-        self.queue = Some(Box::new(Queue {
+        self.queue = Some(Box::new(TransactionQueue {
             calls: Vec::new(),
-            share: self.node.service.budget().nothing(),
+            reservation: self.node.service.budget().empty_reservation(),
             is_aborted: false,
         }));
         Ok(Reply::OK)
     }
 
-    pub(crate) fn discard(&mut self) -> Answer {
-        self.queue.take().ok_or(Failure::text("ERR DISCARD without MULTI"))?;
+    pub(crate) fn discard(&mut self) -> CommandResult {
+        self.queue.take().ok_or(CommandError::text("ERR DISCARD without MULTI"))?;
         self.watched = None;
         Ok(Reply::OK)
     }
 
     /// Keeps a command for EXEC.
-    pub(crate) fn enqueue(&mut self, Call { spec, arguments }: Call) -> Answer {
-        if spec.kind == Kind::Mode {
-            return Err(Failure::text("ERR Command not allowed inside a transaction"));
+    pub(crate) fn enqueue(&mut self, Call { spec, arguments }: Call) -> CommandResult {
+        if spec.kind == CommandKind::Mode {
+            return Err(CommandError::text("ERR Command not allowed inside a transaction"));
         }
         if let Some(queue) = self.queue.as_mut().filter(|queue| !queue.is_aborted) {
             let bytes =
                 arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>()
                     + ITEM_OVERHEAD_BYTES;
-            if queue.share.bytes() + bytes as u64 > self.node.service.limits().body_bytes_max as u64
+            if queue.reservation.bytes() + bytes as u64
+                > self.node.service.limits().body_bytes_max as u64
             {
-                return Err(Failure::Limit(
+                return Err(CommandError::Limit(
                     "the commands of the transaction are larger than max_body_bytes",
                 ));
             }
-            if !queue.share.grow(bytes as u64) {
+            if !queue.reservation.grow(bytes as u64) {
                 return Err(Reason::MemoryFull.into());
             }
             // Copies, or each would keep the buffer that it came in.
@@ -71,24 +72,28 @@ impl Connection<'_> {
     pub(crate) fn abort(&mut self) {
         if let Some(queue) = &mut self.queue {
             (queue.calls, queue.is_aborted) = (Vec::new(), true);
-            let _ = queue.share.set(0);
+            let _ = queue.reservation.resize(0);
         }
     }
 
-    pub(crate) fn watched(&mut self) -> &mut Watched {
+    pub(crate) fn watched(&mut self) -> &mut WatchedKeys {
         let budget = self.node.service.budget();
         self.watched.get_or_insert_with(|| {
-            Box::new(Watched { keys: Vec::new(), is_broken: false, share: budget.nothing() })
+            Box::new(WatchedKeys {
+                keys: Vec::new(),
+                has_failed: false,
+                reservation: budget.empty_reservation(),
+            })
         })
     }
 
-    pub(crate) async fn watch(&mut self, session: &Session<'_>, names: &[Bytes]) -> Answer {
+    pub(crate) async fn watch(&mut self, session: &Session<'_>, names: &[Bytes]) -> CommandResult {
         if self.queue.is_some() {
-            return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
+            return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
         }
         let database = self.client.database;
         let watched = self.watched();
-        let was_broken = std::mem::replace(&mut watched.is_broken, true);
+        let had_failed = std::mem::replace(&mut watched.has_failed, true);
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
             return Err(ViewError::TooManyKeys.into());
         }
@@ -98,12 +103,12 @@ impl Connection<'_> {
                 .read_value(&key, Projection::Header, Consistency::Linearizable)
                 .await?
                 .entry;
-            if !watched.share.grow((key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64) {
+            if !watched.reservation.grow((key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64) {
                 return Err(Reason::MemoryFull.into());
             }
             watched.keys.push((key, entry.map(|entry| entry.header.revision)));
         }
-        watched.is_broken = was_broken;
+        watched.has_failed = had_failed;
         Ok(Reply::OK)
     }
 
@@ -112,43 +117,48 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-    ) -> Result<Answers, Failure> {
-        let Queue { calls, share: _share, is_aborted } =
-            *self.queue.take().ok_or(Failure::text("ERR EXEC without MULTI"))?;
-        let (watched, is_broken) = self
+    ) -> Result<CommandResults, CommandError> {
+        let TransactionQueue { calls, reservation: _reservation, is_aborted } =
+            *self.queue.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
+        let (watched, watch_failed) = self
             .watched
             .take()
-            .map(|watched| (watched.keys, watched.is_broken))
+            .map(|watched| (watched.keys, watched.has_failed))
             .unwrap_or_default();
         if is_aborted {
-            return Err(Failure::text(
+            return Err(CommandError::text(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
-        if is_broken {
-            return Ok(Answers::new(vec![Ok(Reply::NullArray)]));
+        if watch_failed {
+            return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
         }
-        let changes_client =
-            calls.iter().any(|call| matches!(call.spec.kind, Kind::Session | Kind::Plain));
+        let changes_client = calls
+            .iter()
+            .any(|call| matches!(call.spec.kind, CommandKind::Session | CommandKind::Plain));
         let keys = watched.iter().map(|(key, _)| key.clone()).collect();
-        let plan = Plan { calls: calls.into(), watched: keys, retries: RETRIES_MAX };
+        let plan = TransactionPlan { calls: calls.into(), watched: keys, retries: RETRIES_MAX };
         let body = move |context: &mut Context<'_>, calls: &[Call]| {
             for (key, revision) in &watched {
                 if !context.view.is_unchanged(key, *revision)? {
-                    return Ok(Answers::new(vec![Ok(Reply::NullArray)]));
+                    return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
                 }
             }
-            let Answers { all, meter } =
-                Answers::of(context, calls, |failure| !matches!(failure, Failure::Text(_)))?;
-            let replies =
-                all.into_iter().map(|answer| answer.unwrap_or_else(Failure::into_reply)).collect();
-            Ok(Answers { all: vec![Ok(Reply::Array(replies))], meter })
+            let CommandResults { results: all, meter } =
+                CommandResults::execute(context, calls, |failure| {
+                    !matches!(failure, CommandError::Text(_))
+                })?;
+            let replies = all
+                .into_iter()
+                .map(|result| result.unwrap_or_else(CommandError::into_reply))
+                .collect();
+            Ok(CommandResults { results: vec![Ok(Reply::Array(replies))], meter })
         };
-        let answers =
+        let results =
             self.transact(session, caller, plan, body).await?.ok_or(Reason::Contention)?;
         if changes_client {
             self.register();
         }
-        Ok(answers)
+        Ok(results)
     }
 }

@@ -1,6 +1,6 @@
 //! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]` and `\`, over bytes.
 
-use crate::{deadline::Deadline, error::Failure, limits::PATTERN_BYTES_MAX};
+use crate::{deadline::Deadline, error::CommandError, limits::PATTERN_BYTES_MAX};
 
 /// A match checks its deadline after backtracking this many times.
 const CHECK_EVERY_BACKTRACKS: usize = 64;
@@ -12,7 +12,7 @@ pub(crate) struct Glob<'a>(&'a [u8]);
 impl<'a> Glob<'a> {
     pub(crate) const ALL: Self = Self(b"*");
 
-    pub(crate) fn new(pattern: &'a [u8]) -> Result<Self, Failure> {
+    pub(crate) fn new(pattern: &'a [u8]) -> Result<Self, CommandError> {
         if pattern.len() > PATTERN_BYTES_MAX {
             return Err(format!("ERR a pattern has at most {PATTERN_BYTES_MAX} bytes").into());
         }
@@ -39,15 +39,19 @@ impl<'a> Glob<'a> {
     }
 
     /// Like [`Self::matches`], for callers with long or many names. The time of a match can be the product of the two lengths.
-    pub(crate) fn matches_before(self, name: &[u8], deadline: &Deadline) -> Result<bool, Failure> {
+    pub(crate) fn matches_before(
+        self,
+        name: &[u8],
+        deadline: &Deadline,
+    ) -> Result<bool, CommandError> {
         self.search(name, || deadline.check())
     }
 
     fn search(
         self,
         mut name: &[u8],
-        check: impl Fn() -> Result<(), Failure>,
-    ) -> Result<bool, Failure> {
+        check: impl Fn() -> Result<(), CommandError>,
+    ) -> Result<bool, CommandError> {
         let (mut pattern, mut last_star, mut backtracks) = (self.0, None, 0_usize);
         loop {
             match (pattern, name) {
@@ -57,7 +61,7 @@ impl<'a> Glob<'a> {
                     continue;
                 }
                 (_, [byte, rest @ ..]) => {
-                    if let Some(after) = step(pattern, *byte) {
+                    if let Some(after) = match_byte(pattern, *byte) {
                         (pattern, name) = (after, rest);
                         continue;
                     }
@@ -75,7 +79,7 @@ impl<'a> Glob<'a> {
 }
 
 /// The rest of a pattern whose first element takes this byte.
-fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (is_negated, mut class) = match pattern {
         [] => return None,
         [b'?', after @ ..] => return Some(after),

@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt};
 
 use bytes::Bytes;
 use indexmap::IndexMap;
-use kvstore_service::Content;
+use kvstore_service::TransactionValue;
 use kvstore_types::{MediaType, limits::JSON_NUMBER_CHARS_MAX};
 use serde::{
     Deserializer,
@@ -14,7 +14,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 use crate::{
-    error::{Failure, WRONG_TYPE},
+    error::{CommandError, WRONG_TYPE},
     escape,
 };
 
@@ -23,11 +23,11 @@ const FIELD_BYTES: usize = 96;
 /// While it parses, a hash asks for memory after this many fields.
 const RESERVE_EVERY_FIELDS: usize = 1_024;
 
-pub(crate) fn is_json(content: &Content) -> bool {
+pub(crate) fn is_json(content: &TransactionValue) -> bool {
     content.media_type.as_ref().is_some_and(MediaType::is_json)
 }
 
-pub(crate) fn is_hash(content: &Content) -> bool {
+pub(crate) fn is_hash(content: &TransactionValue) -> bool {
     is_json(content) && content.bytes.trim_ascii_start().starts_with(b"{")
 }
 
@@ -45,18 +45,17 @@ pub(crate) struct Hash {
 impl Hash {
     /// Parses a stored value. `reserve` is called with the memory that the hash needs so far.
     pub(crate) fn parse(
-        content: &Content,
-        reserve: &mut dyn FnMut(usize) -> Result<(), Failure>,
-    ) -> Result<Self, Failure> {
+        content: &TransactionValue,
+        reserve: &mut dyn FnMut(usize) -> Result<(), CommandError>,
+    ) -> Result<Self, CommandError> {
         let json = is_hash(content)
             .then(|| std::str::from_utf8(&content.bytes).ok())
             .flatten()
             .ok_or(WRONG_TYPE)?;
-        let mut failure = WRONG_TYPE;
-        let parser = Parser { document: &content.bytes, reserve, failure: &mut failure };
-        let fields = serde_json::Deserializer::from_str(json)
-            .deserialize_map(parser)
-            .map_err(|_| failure)?;
+        let mut error = WRONG_TYPE;
+        let parser = Parser { document: &content.bytes, reserve, error: &mut error };
+        let fields =
+            serde_json::Deserializer::from_str(json).deserialize_map(parser).map_err(|_| error)?;
         Ok(Self { fields, ..Self::default() })
     }
 
@@ -180,8 +179,8 @@ fn unquote(json: &[u8]) -> Option<Cow<'_, str>> {
 
 struct Parser<'a> {
     document: &'a Bytes,
-    reserve: &'a mut dyn FnMut(usize) -> Result<(), Failure>,
-    failure: &'a mut Failure,
+    reserve: &'a mut dyn FnMut(usize) -> Result<(), CommandError>,
+    error: &'a mut CommandError,
 }
 
 impl<'de> Visitor<'de> for Parser<'_> {
@@ -202,9 +201,9 @@ impl<'de> Visitor<'de> for Parser<'_> {
             };
             fields.insert(name, self.document.slice_ref(value.get().as_bytes()));
             if fields.len().is_multiple_of(RESERVE_EVERY_FIELDS)
-                && let Err(failure) = (self.reserve)(fields.len() * FIELD_BYTES)
+                && let Err(error) = (self.reserve)(fields.len() * FIELD_BYTES)
             {
-                *self.failure = failure;
+                *self.error = error;
                 return Err(de::Error::custom("there is no memory for more fields"));
             }
         }

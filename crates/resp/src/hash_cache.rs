@@ -6,10 +6,10 @@
 
 use std::collections::HashMap;
 
-use kvstore_service::{Budget, Content, Reason, Reservation, Right, View};
+use kvstore_service::{Budget, Permission, Reason, Reservation, TransactionValue, TransactionView};
 use kvstore_types::{Key, MediaType, Projection};
 
-use crate::{error::Failure, hash::Hash};
+use crate::{error::CommandError, hash::Hash};
 
 /// Smaller hashes are parsed and written by each command, which is cheaper than keeping them.
 const CACHED_BYTES_MIN: usize = 512;
@@ -25,7 +25,7 @@ pub(crate) struct OpenHash {
     pub(crate) stored_bytes: usize,
     /// An upper bound on what the unwritten changes add to that length.
     growth_bytes: usize,
-    share: Option<Reservation>,
+    reservation: Option<Reservation>,
 }
 
 impl HashCache {
@@ -36,16 +36,16 @@ impl HashCache {
     /// Takes a hash out of the cache, or parses it. A missing key is an empty hash. The caller must pass the result to [`Self::keep`].
     pub(crate) fn open(
         &mut self,
-        view: &mut View,
+        view: &mut TransactionView,
         budget: &Budget,
         key: &Key,
-    ) -> Result<OpenHash, Failure> {
+    ) -> Result<OpenHash, CommandError> {
         let content = view.get(key, Projection::Full)?;
         match (content, self.0.remove(key)) {
             (None, _) => Ok(OpenHash::default()),
             (Some(_), Some(cached)) => Ok(cached),
             (Some(content), None) => match OpenHash::parse(&content, budget) {
-                Err(failure) if failure.is_retryable() && !self.is_empty() => {
+                Err(error) if error.is_retryable() && !self.is_empty() => {
                     self.evict_all(view)?;
                     OpenHash::parse(&content, budget)
                 }
@@ -54,7 +54,7 @@ impl HashCache {
         }
     }
 
-    pub(crate) fn keep(&mut self, key: Key, open: OpenHash) {
+    pub(crate) fn put_back(&mut self, key: Key, open: OpenHash) {
         if open.stored_bytes >= CACHED_BYTES_MIN {
             self.0.insert(key, open);
         }
@@ -63,46 +63,51 @@ impl HashCache {
     /// Runs a command that can add up to `growth_bytes` to the stored value. The command must not fail after it has changed the hash.
     pub(crate) fn update<T>(
         &mut self,
-        (view, budget): (&mut View, &Budget),
+        (view, budget): (&mut TransactionView, &Budget),
         key: Key,
         (growth_bytes, value_bytes_max): (usize, usize),
-        command: impl FnOnce(&mut Hash) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        view.caller().check_key(Right::Write, &key)?;
+        command: impl FnOnce(&mut Hash) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        view.caller().check_key(Permission::Write, &key)?;
         let mut open = self.open(view, budget, &key)?;
-        let can_wait = open.stored_bytes >= CACHED_BYTES_MIN
+        let can_defer_write = open.stored_bytes >= CACHED_BYTES_MIN
             && open.stored_bytes + open.growth_bytes + growth_bytes <= value_bytes_max
-            && reserve(&mut open.share, budget, open.hash.memory_bytes() + growth_bytes).is_ok();
-        if can_wait {
+            && reserve(&mut open.reservation, budget, open.hash.memory_bytes() + growth_bytes)
+                .is_ok();
+        if can_defer_write {
             open.growth_bytes += growth_bytes;
             let result = command(&mut open.hash);
             let is_deleted = open.hash.is_changed && open.hash.len() == 0;
             let written = if is_deleted { open.write(view, &key) } else { Ok(()) };
-            self.keep(key, open);
+            self.put_back(key, open);
             return written.and(result);
         }
         // The new value may be rejected. Earlier changes are written first, so that they survive if the hash has to be dropped.
-        if let Err(failure) = open.write(view, &key) {
-            self.keep(key, open);
-            return Err(failure);
+        if let Err(error) = open.write(view, &key) {
+            self.put_back(key, open);
+            return Err(error);
         }
         let result = command(&mut open.hash)?;
         open.write(view, &key).map(|()| result)
     }
 
     /// Writes all changes to the view.
-    pub(crate) fn write_all(&mut self, view: &mut View) -> Result<(), Failure> {
+    pub(crate) fn write_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
         self.0.iter_mut().try_for_each(|(key, open)| open.write_if_present(view, key))
     }
 
     /// Writes the changes of one hash to the view and forgets the hash.
-    pub(crate) fn evict(&mut self, view: &mut View, key: &Key) -> Result<(), Failure> {
+    pub(crate) fn evict(
+        &mut self,
+        view: &mut TransactionView,
+        key: &Key,
+    ) -> Result<(), CommandError> {
         self.0.get_mut(key).map_or(Ok(()), |open| open.write_if_present(view, key))?;
         self.0.remove(key);
         Ok(())
     }
 
-    pub(crate) fn evict_all(&mut self, view: &mut View) -> Result<(), Failure> {
+    pub(crate) fn evict_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
         self.write_all(view).map(|()| self.discard())
     }
 
@@ -113,18 +118,22 @@ impl HashCache {
 }
 
 impl OpenHash {
-    fn parse(content: &Content, budget: &Budget) -> Result<Self, Failure> {
-        let (mut share, stored_bytes) = (None, content.bytes.len());
-        let hash = Hash::parse(content, &mut |bytes| reserve(&mut share, budget, bytes))?;
+    fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
+        let (mut reservation, stored_bytes) = (None, content.bytes.len());
+        let hash = Hash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
         if stored_bytes >= CACHED_BYTES_MIN {
-            reserve(&mut share, budget, hash.memory_bytes())?;
+            reserve(&mut reservation, budget, hash.memory_bytes())?;
         }
-        Ok(Self { hash, stored_bytes, growth_bytes: 0, share })
+        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
     }
 
     /// A TTL in the past deletes the key without telling the cache.
-    fn write_if_present(&mut self, view: &mut View, key: &Key) -> Result<(), Failure> {
-        if self.hash.is_changed && view.contains(key, Right::Write)? {
+    fn write_if_present(
+        &mut self,
+        view: &mut TransactionView,
+        key: &Key,
+    ) -> Result<(), CommandError> {
+        if self.hash.is_changed && view.contains(key, Permission::Write)? {
             self.write(view, key)
         } else {
             Ok(())
@@ -132,7 +141,7 @@ impl OpenHash {
     }
 
     /// Deleting the last field deletes the key.
-    fn write(&mut self, view: &mut View, key: &Key) -> Result<(), Failure> {
+    fn write(&mut self, view: &mut TransactionView, key: &Key) -> Result<(), CommandError> {
         if !self.hash.is_changed {
             return Ok(());
         }
@@ -141,7 +150,7 @@ impl OpenHash {
         } else {
             let (bytes, ttl) = (self.hash.to_json(), view.ttl_before_write(key)?.flatten());
             let length = bytes.len();
-            view.put(key, Content { bytes, media_type: Some(MediaType::json()), ttl })
+            view.put(key, TransactionValue { bytes, media_type: Some(MediaType::json()), ttl })
                 .map(|()| length)?
         };
         (self.hash.is_changed, self.growth_bytes) = (false, 0);
@@ -150,8 +159,13 @@ impl OpenHash {
 }
 
 /// One hash reserves at most a third of the budget, so that any stored hash can be used on an idle server.
-fn reserve(share: &mut Option<Reservation>, budget: &Budget, bytes: usize) -> Result<(), Failure> {
-    let is_reserved =
-        share.get_or_insert_with(|| budget.nothing()).set((bytes as u64).min(budget.limit() / 3));
+fn reserve(
+    reservation: &mut Option<Reservation>,
+    budget: &Budget,
+    bytes: usize,
+) -> Result<(), CommandError> {
+    let is_reserved = reservation
+        .get_or_insert_with(|| budget.empty_reservation())
+        .resize((bytes as u64).min(budget.limit() / 3));
     if is_reserved { Ok(()) } else { Err(Reason::MemoryFull.into()) }
 }

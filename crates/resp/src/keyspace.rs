@@ -6,23 +6,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_service::{Caller, Demand, Right, Service};
+use kvstore_service::{Caller, Demand, Permission, Service};
 use kvstore_types::{Consistency, Projection, limits::PAGE_ENTRIES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
     databases::Database,
-    error::Failure,
+    error::CommandError,
     limits::{DATABASES, LISTING_TIME_MAX},
     listing::Listing,
-    recent::Recent,
+    lru_cache::LruCache,
 };
 
 /// Callers with different prefixes see different counts. A node keeps the estimates for this many sets of prefixes.
 const ESTIMATES_MAX: usize = 64;
 /// Fewer keys than this are counted again for each `INFO`.
-const FEW_KEYS: usize = 2_000;
+const ALWAYS_RECOUNT_BELOW: usize = 2_000;
 /// How long `INFO` waits for a count that is expected to be fast.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// Any other count is reused for this many times its duration, which limits the load to 5% of one thread.
@@ -47,11 +47,11 @@ struct Estimate {
     is_slow: bool,
 }
 
-pub(crate) struct Keyspace(Mutex<Recent<Vec<String>, watch::Sender<Estimate>>>);
+pub(crate) struct Keyspace(Mutex<LruCache<Vec<String>, watch::Sender<Estimate>>>);
 
 impl Default for Keyspace {
     fn default() -> Self {
-        Self(Mutex::new(Recent::new(ESTIMATES_MAX, usize::MAX)))
+        Self(Mutex::new(LruCache::new(ESTIMATES_MAX, usize::MAX)))
     }
 }
 
@@ -83,7 +83,7 @@ impl Keyspace {
 
     fn estimate(&self, caller: &Caller) -> Option<watch::Sender<Estimate>> {
         let prefixes: Vec<String> =
-            caller.prefixes(Right::Read).ok()?.into_iter().map(Into::into).collect();
+            caller.prefixes(Permission::Read).ok()?.into_iter().map(Into::into).collect();
         let mut estimates = self.0.lock();
         Some(estimates.get(&prefixes).unwrap_or_else(|| {
             let estimate = watch::Sender::default();
@@ -102,7 +102,7 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
         estimate.counts = counts.unwrap_or(estimate.counts);
         estimate.is_slow = duration > WAIT_MAX;
         let is_cheap = !estimate.is_slow
-            && estimate.counts.iter().map(|count| count.keys).sum::<usize>() < FEW_KEYS;
+            && estimate.counts.iter().map(|count| count.keys).sum::<usize>() < ALWAYS_RECOUNT_BELOW;
         estimate.next_count =
             Some(Instant::now() + if is_cheap { Duration::ZERO } else { duration * REUSE_FACTOR });
         estimate.is_counting = false;
@@ -115,17 +115,17 @@ async fn count(
     caller: &Caller,
     estimate: &watch::Sender<Estimate>,
     started: Instant,
-) -> Result<Counts, Failure> {
+) -> Result<Counts, CommandError> {
     // The count is not a command, so it does not use up the token's rate.
-    let (session, _) = service.enter_run(caller, 0, Demand::Control)?;
-    let (mut listing, mut counts) = (Listing::of_all_databases(caller)?, Counts::default());
+    let (session, _) = service.enter_group(caller, 0, Demand::Control)?;
+    let (mut listing, mut counts) = (Listing::all_databases(caller)?, Counts::default());
     while let Some(query) = listing
         .query(PAGE_ENTRIES_MAX, Projection::Header)
         .filter(|_| started.elapsed() < LISTING_TIME_MAX)
     {
         let page = session.read_range(&query, Consistency::Stale).await?.page;
         for entry in &page.entries {
-            let database = Database::of(entry.key.as_str());
+            let database = Database::containing(entry.key.as_str());
             if let Some(count) = counts
                 .get_mut(usize::from(database.number()))
                 .filter(|_| entry.key.as_str() != database.prefix())

@@ -15,11 +15,11 @@ pub(crate) const ANONYMOUS_COMMAND_BYTES_MAX: usize = 16 << 10;
 /// Bytes of an inline command.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 /// A connection's turn ends with the command that passes this many bytes.
-pub(crate) const TURN_BYTES_MAX: usize = 64 << 10;
+pub(crate) const ITERATION_BYTES_MAX: usize = 64 << 10;
 /// Commands of a turn.
-pub(crate) const TURN_COMMANDS_MAX: usize = 1_000;
+pub(crate) const ITERATION_COMMANDS_MAX: usize = 1_000;
 /// Keys of a run of several commands.
-pub(crate) const RUN_KEYS_MAX: usize = 1_000;
+pub(crate) const GROUP_KEYS_MAX: usize = 1_000;
 /// Bytes of one read from the socket.
 pub(crate) const RECEIVE_BYTES: usize = 16 << 10;
 /// Replies are sent once this many bytes have gathered; a larger value is sent without a copy.

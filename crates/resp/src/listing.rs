@@ -1,10 +1,10 @@
 //! `Listing`: the pages in which a database's keys are read: within a prefix and the caller's prefixes, and past the other databases by
 //! one seek each. It does not read them itself.
 
-use kvstore_service::{Caller, Right};
+use kvstore_service::{Caller, Permission};
 use kvstore_types::{Key, KeyRange, Projection, RangeQuery, limits::KEY_CHARS_MAX};
 
-use crate::{databases::Database, error::Failure, escape};
+use crate::{databases::Database, error::CommandError, escape};
 
 pub(crate) struct Listing {
     /// `None` lists the keys of all databases.
@@ -19,14 +19,14 @@ impl Listing {
     /// The keys whose names begin with `start`, as far as the caller has this right over them.
     pub(crate) fn new(
         caller: &Caller,
-        right: Right,
+        permission: Permission,
         database: Database,
         start: &str,
         after: Option<Key>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         Self::with_prefix(
             caller,
-            right,
+            permission,
             Some(database),
             &[database.prefix(), &escape::to_text(start.as_bytes())].concat(),
             after,
@@ -34,25 +34,27 @@ impl Listing {
     }
 
     /// All keys that the caller may read.
-    pub(crate) fn of_all_databases(caller: &Caller) -> Result<Self, Failure> {
-        Self::with_prefix(caller, Right::Read, None, "", None)
+    pub(crate) fn all_databases(caller: &Caller) -> Result<Self, CommandError> {
+        Self::with_prefix(caller, Permission::Read, None, "", None)
     }
 
     fn with_prefix(
         caller: &Caller,
-        right: Right,
+        permission: Permission,
         database: Option<Database>,
         wanted: &str,
         after: Option<Key>,
-    ) -> Result<Self, Failure> {
-        let within = |granted: &str| match granted {
+    ) -> Result<Self, CommandError> {
+        let intersect = |granted: &str| match granted {
             _ if wanted.starts_with(granted) => Some(wanted.to_owned()),
             _ => granted.starts_with(wanted).then(|| granted.to_owned()),
         };
         let mut prefixes: Vec<String> =
-            caller.prefixes(right)?.into_iter().filter_map(within).collect();
+            caller.prefixes(permission)?.into_iter().filter_map(intersect).collect();
         // A prefix within another database has no keys to show, and skipping that database would move the cursor out of its range.
-        prefixes.retain(|prefix| database.is_none_or(|database| Database::of(prefix) == database));
+        prefixes.retain(|prefix| {
+            database.is_none_or(|database| Database::containing(prefix) == database)
+        });
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
         prefixes.retain(|prefix| {
@@ -76,25 +78,25 @@ impl Listing {
     }
 
     /// Whether a key of a page belongs to the database.
-    pub(crate) fn shows(&self, key: &Key) -> bool {
+    pub(crate) fn includes(&self, key: &Key) -> bool {
         self.database.is_none_or(|database| {
-            Database::of(key.as_str()) == database && key.as_str() != database.prefix()
+            Database::containing(key.as_str()) == database && key.as_str() != database.prefix()
         })
     }
 
     /// Continues after a page. `next` is the last key that the page examined, or `None` at the end of its range.
-    pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), Failure> {
+    pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), CommandError> {
         let Some(next) = next else {
             self.after = self.prefixes.pop().and_then(|prefix| last_key_with(&prefix));
             return Ok(());
         };
-        let owner = Database::of(next.as_str());
+        let owner = Database::containing(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
         let after = is_foreign.then(|| last_key_with(owner.prefix())).flatten().unwrap_or(next);
         let is_in_range =
             self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
-        if !is_in_range || self.after.as_ref().is_some_and(|before| after <= *before) {
-            return Err(Failure::Limit(
+        if !is_in_range || self.after.as_ref().is_some_and(|previous| after <= *previous) {
+            return Err(CommandError::Limit(
                 "the listing made no progress and was stopped; please report this bug",
             ));
         }

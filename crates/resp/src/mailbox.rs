@@ -25,23 +25,23 @@ const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
 pub(crate) struct Message {
     pub(crate) channel: Bytes,
     pub(crate) payload: Bytes,
-    pub(crate) share: Reservation,
+    pub(crate) reservation: Reservation,
 }
 
 /// A message with the pattern that it matched.
 type Entry = (Option<Bytes>, Arc<Message>);
 
 /// A subscriber has missed a message, and is disconnected so that it knows.
-pub(crate) struct Gap;
+pub(crate) struct MissedMessage;
 
 pub(crate) struct Mailbox {
-    queue: Mutex<Queue>,
+    queue: Mutex<MessageQueue>,
     budget: Budget,
     pub(crate) filled: Notify,
 }
 
 #[derive(Default)]
-struct Queue {
+struct MessageQueue {
     entries: VecDeque<Entry>,
     meter: MemoryMeter,
     bytes: u64,
@@ -65,12 +65,12 @@ impl Mailbox {
         self.queue.lock().bytes
     }
 
-    pub(crate) fn take(&self) -> Result<Option<Reply>, Gap> {
+    pub(crate) fn take(&self) -> Result<Option<Reply>, MissedMessage> {
         let mut queue = self.queue.lock();
         let Some((pattern, message)) = queue.entries.pop_front() else {
-            return if queue.has_gap { Err(Gap) } else { Ok(None) };
+            return if queue.has_gap { Err(MissedMessage) } else { Ok(None) };
         };
-        (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.share.bytes(), 0);
+        (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.reservation.bytes(), 0);
         if queue.entries.is_empty() {
             queue.entries.shrink_to(16);
         }
@@ -100,15 +100,15 @@ impl Mailbox {
             drop(queue);
             return self.fail();
         }
-        queue.bytes += entry.1.share.bytes();
-        queue.stalled_bytes += entry.1.share.bytes();
+        queue.bytes += entry.1.reservation.bytes();
+        queue.stalled_bytes += entry.1.reservation.bytes();
         queue.entries.push_back(entry);
         self.filled.notify_one();
     }
 
     /// Drops all messages and makes the connection close.
     pub(crate) fn fail(&self) {
-        *self.queue.lock() = Queue { has_gap: true, ..Queue::default() };
+        *self.queue.lock() = MessageQueue { has_gap: true, ..MessageQueue::default() };
         self.filled.notify_one();
     }
 }

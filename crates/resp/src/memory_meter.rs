@@ -3,7 +3,7 @@
 use kvstore_service::{Budget, Reason, Reservation};
 
 use crate::{
-    error::{Failure, REPLY_TOO_LARGE},
+    error::{CommandError, REPLY_TOO_LARGE},
     limits::SEND_BYTES,
 };
 
@@ -11,7 +11,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct MemoryMeter {
     bytes: usize,
-    share: Option<Reservation>,
+    reservation: Option<Reservation>,
 }
 
 impl MemoryMeter {
@@ -21,11 +21,13 @@ impl MemoryMeter {
 
     /// Counts more bytes. If the budget is used up, the error is permanent for a reply that needs most of the budget, because a retry is
     /// unlikely to help.
-    pub(crate) fn add(&mut self, budget: &Budget, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, budget: &Budget, bytes: usize) -> Result<(), CommandError> {
         let total = self.bytes.saturating_add(bytes);
-        if total > SEND_BYTES && total as u64 > self.share.as_ref().map_or(0, Reservation::bytes) {
+        if total > SEND_BYTES
+            && total as u64 > self.reservation.as_ref().map_or(0, Reservation::bytes)
+        {
             let wanted = total.next_multiple_of(SEND_BYTES) as u64;
-            if !self.share.get_or_insert_with(|| budget.nothing()).set(wanted) {
+            if !self.reservation.get_or_insert_with(|| budget.empty_reservation()).resize(wanted) {
                 return Err(if wanted > budget.limit() / 2 {
                     REPLY_TOO_LARGE
                 } else {
@@ -40,8 +42,9 @@ impl MemoryMeter {
     /// Returns to an earlier count.
     pub(crate) fn release_to(&mut self, bytes: usize) {
         self.bytes = bytes.min(self.bytes);
-        if let Some(share) = &mut self.share {
-            let _ = share.set(share.bytes().min(self.bytes.next_multiple_of(SEND_BYTES) as u64));
+        if let Some(reservation) = &mut self.reservation {
+            let _ = reservation
+                .resize(reservation.bytes().min(self.bytes.next_multiple_of(SEND_BYTES) as u64));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::OnceLock, time::Duration};
 
 use metrics::{Counter, Histogram, Unit, counter, describe_counter, describe_histogram, histogram};
 
-use crate::command::Table;
+use crate::command::CommandTable;
 
 /// Made when first needed: most commands are never sent.
 #[derive(Default)]
@@ -16,10 +16,10 @@ struct Handles {
 }
 
 /// The handles of each command by its place in the table; those of unknown commands come last.
-pub(crate) struct Metrics(Vec<Handles>);
+pub(crate) struct CommandMetrics(Vec<Handles>);
 
-impl Metrics {
-    pub(crate) fn new(table: &Table) -> Self {
+impl CommandMetrics {
+    pub(crate) fn new(table: &CommandTable) -> Self {
         describe_counter!(
             "kvstore_redis_commands_total",
             "Completed Redis protocol commands. The result is `ok` or `error`."
@@ -40,8 +40,8 @@ impl Metrics {
         )
     }
 
-    pub(crate) fn count(&self, place: usize, has_failed: bool, commands: usize) {
-        let Some(Handles { name, succeeded, failed, .. }) = self.0.get(place) else { return };
+    pub(crate) fn count(&self, table_index: usize, has_failed: bool, commands: usize) {
+        let Some(Handles { name, succeeded, failed, .. }) = self.0.get(table_index) else { return };
         let (handle, result) = if has_failed { (failed, "error") } else { (succeeded, "ok") };
         handle
             .get_or_init(
@@ -50,10 +50,10 @@ impl Metrics {
             .increment(commands as u64);
     }
 
-    pub(crate) fn time(&self, place: usize, took: Duration) {
-        let Some(Handles { name, duration, .. }) = self.0.get(place) else { return };
+    pub(crate) fn record_duration(&self, table_index: usize, elapsed: Duration) {
+        let Some(Handles { name, duration, .. }) = self.0.get(table_index) else { return };
         duration
             .get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name))
-            .record(took.as_secs_f64());
+            .record(elapsed.as_secs_f64());
     }
 }

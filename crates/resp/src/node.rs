@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{Budget, Service, Transactions};
+use kvstore_service::{Budget, Service, TransactionManager};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
@@ -16,7 +16,7 @@ use crate::{
     client::Client,
     keyspace::Keyspace,
     limits::{CURSORS_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
-    recent::Recent,
+    lru_cache::LruCache,
 };
 
 /// A compiled script.
@@ -39,7 +39,7 @@ pub(crate) struct Stats {
 
 pub(crate) struct Node {
     pub(crate) service: Service,
-    pub(crate) transactions: Transactions,
+    pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
     /// For what clients without a token send: it must not take the memory of those that have one.
     pub(crate) anonymous_budget: Budget,
@@ -52,16 +52,16 @@ pub(crate) struct Node {
     /// Each connection's settings, by its id.
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<Client>>>,
     /// The last key of each SCAN under way: clients take a cursor as a number, which can't hold a key.
-    pub(crate) cursors: Mutex<Recent<u64, Key>>,
+    pub(crate) cursors: Mutex<LruCache<u64, Key>>,
     /// By the SHA-1 of their texts.
-    pub(crate) scripts: Mutex<Recent<String, Script>>,
+    pub(crate) scripts: Mutex<LruCache<String, Script>>,
 }
 
 impl Node {
     pub(crate) fn new(service: Service, port: u16) -> Self {
-        let reply_budget = service.budget().part(service.budget().limit() / 4 * 3);
+        let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         Self {
-            transactions: Transactions::new(service.clone()),
+            transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(reply_budget.clone())),
             reply_budget,
             stats: Stats::default(),
@@ -71,8 +71,8 @@ impl Node {
             port,
             started_at: Instant::now(),
             clients: Mutex::default(),
-            cursors: Mutex::new(Recent::new(CURSORS_MAX, usize::MAX)),
-            scripts: Mutex::new(Recent::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
+            cursors: Mutex::new(LruCache::new(CURSORS_MAX, usize::MAX)),
+            scripts: Mutex::new(LruCache::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
         }
     }
 }

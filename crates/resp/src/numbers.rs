@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_decimal() {
+    fn sums_use_decimal_arithmetic() {
         for (a, b, sum) in [
             ("0.1", "0.2", "0.3"),
             ("5.0e3", "2.0e2", "5200"),

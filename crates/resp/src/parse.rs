@@ -9,7 +9,7 @@ const LENGTH_LINE_BYTES_MAX: usize = 24;
 
 /// What a command may have.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct CommandLimits {
     pub(crate) arguments: usize,
     pub(crate) bytes: usize,
 }
@@ -23,15 +23,15 @@ pub(crate) enum ProtocolError {
     Http,
 }
 
-type Parsed<T> = Result<Option<T>, ProtocolError>;
+type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
 /// The parser of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Parser(Option<Box<Incomplete>>);
+pub(crate) struct Parser(Option<Box<PartialArray>>);
 
 /// An array that has arrived in part. Its places count from its first byte.
 #[derive(Debug)]
-struct Incomplete {
+struct PartialArray {
     arguments: Vec<Range<usize>>,
     /// Where the next argument begins, and how many are missing.
     next: (usize, usize),
@@ -44,14 +44,14 @@ impl Parser {
         &mut self,
         input: &mut [u8],
         start: usize,
-        bounds: Bounds,
+        limits: CommandLimits,
         arguments: &mut Vec<Range<usize>>,
-    ) -> Parsed<usize> {
+    ) -> ParseResult<usize> {
         let (command, before) = (input.get_mut(start..).unwrap_or_default(), arguments.len());
         let length = match command.first() {
             None => Ok(None),
-            Some(b'*') => self.array(command, bounds, arguments),
-            Some(_) => inline(command, bounds, arguments),
+            Some(b'*') => self.array(command, limits, arguments),
+            Some(_) => inline(command, limits, arguments),
         };
         let Ok(Some(length)) = length else {
             arguments.truncate(before);
@@ -67,11 +67,11 @@ impl Parser {
     fn array(
         &mut self,
         input: &[u8],
-        bounds: Bounds,
+        limits: CommandLimits,
         arguments: &mut Vec<Range<usize>>,
-    ) -> Parsed<usize> {
+    ) -> ParseResult<usize> {
         if let Some(mut incomplete) = self.0.take() {
-            let end = bulks(input, &mut incomplete.next, bounds, &mut incomplete.arguments)?;
+            let end = bulks(input, &mut incomplete.next, limits, &mut incomplete.arguments)?;
             match end {
                 Some(_) => arguments.append(&mut incomplete.arguments),
                 None => self.0 = Some(incomplete),
@@ -82,15 +82,15 @@ impl Parser {
             return Ok(None);
         };
         let (mut next, before) = ((at, usize::try_from(count).unwrap_or(0)), arguments.len());
-        if next.1 > bounds.arguments {
+        if next.1 > limits.arguments {
             return Err(malformed(&format!(
                 "invalid multibulk length; a command has at most {} arguments here",
-                bounds.arguments
+                limits.arguments
             )));
         }
-        let end = bulks(input, &mut next, bounds, arguments)?;
+        let end = bulks(input, &mut next, limits, arguments)?;
         if end.is_none() {
-            self.0 = Some(Box::new(Incomplete { arguments: arguments.split_off(before), next }));
+            self.0 = Some(Box::new(PartialArray { arguments: arguments.split_off(before), next }));
         }
         Ok(end)
     }
@@ -101,11 +101,11 @@ impl Parser {
 fn bulks(
     input: &[u8],
     (at, missing): &mut (usize, usize),
-    bounds: Bounds,
+    limits: CommandLimits,
     arguments: &mut Vec<Range<usize>>,
-) -> Parsed<usize> {
+) -> ParseResult<usize> {
     while *missing > 0 {
-        let Some(argument) = bulk(input, *at, bounds)? else { return Ok(None) };
+        let Some(argument) = bulk(input, *at, limits)? else { return Ok(None) };
         (*at, *missing) = (argument.end + 2, *missing - 1);
         arguments.push(argument);
     }
@@ -118,31 +118,35 @@ fn malformed(text: &str) -> ProtocolError {
 
 /// The number that begins at `at`, and the end of its line. Most have one or two digits.
 #[inline]
-fn length(input: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
+fn length(input: &[u8], at: usize, error_message: &str) -> ParseResult<(i64, usize)> {
     let rest = input.get(at..).unwrap_or_default();
     match *rest {
         [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some(((ones - b'0').into(), at + 3))),
         [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
             Ok(Some((((tens - b'0') * 10 + (ones - b'0')).into(), at + 4)))
         }
-        _ => long_length(rest, at, fault),
+        _ => long_length(rest, at, error_message),
     }
 }
 
 #[inline(never)]
-fn long_length(rest: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
+fn long_length(rest: &[u8], at: usize, error_message: &str) -> ParseResult<(i64, usize)> {
     let Some(digits) = rest.iter().take(LENGTH_LINE_BYTES_MAX).position(|byte| *byte == b'\r')
     else {
-        return if rest.len() < LENGTH_LINE_BYTES_MAX { Ok(None) } else { Err(malformed(fault)) };
+        return if rest.len() < LENGTH_LINE_BYTES_MAX {
+            Ok(None)
+        } else {
+            Err(malformed(error_message))
+        };
     };
     match (rest.get(..digits).and_then(integer), rest.get(digits + 1)) {
         (Some(_), None) => Ok(None),
         (Some(number), Some(b'\n')) => Ok(Some((number, at + digits + 2))),
-        _ => Err(malformed(fault)),
+        _ => Err(malformed(error_message)),
     }
 }
 
-fn bulk(input: &[u8], at: usize, bounds: Bounds) -> Parsed<Range<usize>> {
+fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usize>> {
     match input.get(at) {
         None => return Ok(None),
         Some(b'$') => {}
@@ -155,10 +159,10 @@ fn bulk(input: &[u8], at: usize, bounds: Bounds) -> Parsed<Range<usize>> {
     };
     let end =
         start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
-    if end > bounds.bytes {
+    if end > limits.bytes {
         return Err(malformed(&format!(
             "invalid bulk length; a command has at most {} bytes here",
-            bounds.bytes
+            limits.bytes
         )));
     }
     match input.get(end..end + 2) {
@@ -169,8 +173,12 @@ fn bulk(input: &[u8], at: usize, bounds: Bounds) -> Parsed<Range<usize>> {
     }
 }
 
-fn inline(input: &mut [u8], bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
-    let limit = LINE_BYTES_MAX.min(bounds.bytes);
+fn inline(
+    input: &mut [u8],
+    limits: CommandLimits,
+    arguments: &mut Vec<Range<usize>>,
+) -> ParseResult<usize> {
+    let limit = LINE_BYTES_MAX.min(limits.bytes);
     let Some(end) = memchr::memchr(b'\n', input.get(..limit).unwrap_or(input)) else {
         return if input.len() < limit {
             Ok(None)
@@ -182,7 +190,7 @@ fn inline(input: &mut [u8], bounds: Bounds, arguments: &mut Vec<Range<usize>>) -
     // Words are never longer than their quoted form.
     let mut at = 0;
     for word in words {
-        input.iter_mut().skip(at).zip(&word).for_each(|(place, byte)| *place = *byte);
+        input.iter_mut().skip(at).zip(&word).for_each(|(target, byte)| *target = *byte);
         arguments.push(at..at + word.len());
         at += word.len();
     }
@@ -252,17 +260,17 @@ mod tests {
     use super::*;
 
     /// The commands of an input that arrives in pieces, and its fault.
-    fn parse(input: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
+    fn parse(input: &[u8], chunk: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
         let (mut parser, mut buffer, mut start, mut commands) =
             (Parser::default(), Vec::new(), 0, Vec::new());
-        for piece in input.chunks(piece) {
-            buffer.extend_from_slice(piece);
+        for chunk in input.chunks(chunk) {
+            buffer.extend_from_slice(chunk);
             loop {
                 let mut arguments = Vec::new();
                 match parser.next(
                     &mut buffer,
                     start,
-                    Bounds { arguments: 5, bytes: 100 },
+                    CommandLimits { arguments: 5, bytes: 100 },
                     &mut arguments,
                 ) {
                     Ok(Some(end)) => start = end,
@@ -280,18 +288,18 @@ mod tests {
     const SAMPLE: &[u8] = b"*2\r\n$3\r\nGET\r\n$2\r\n\r\n\r\n*0\r\nset \"a \\x41\\n\" 'it\\'s' \"\"\r\n\n*1\r\n$0\r\n\r\n";
 
     #[test]
-    fn commands_are_the_same_wherever_they_are_cut() {
+    fn parsing_is_independent_of_chunk_boundaries() {
         let expected: [&[&[u8]]; 5] =
             [&[b"GET", b"\r\n"], &[], &[b"set", b"a A\n", b"it's", b""], &[], &[b""]];
-        for piece in 1..=SAMPLE.len() {
-            let (commands, fault) = parse(SAMPLE, piece);
-            assert_eq!(fault, None, "pieces of {piece}");
-            assert_eq!(commands, expected, "pieces of {piece}");
+        for chunk in 1..=SAMPLE.len() {
+            let (commands, error) = parse(SAMPLE, chunk);
+            assert_eq!(error, None, "pieces of {chunk}");
+            assert_eq!(commands, expected, "pieces of {chunk}");
         }
     }
 
     #[test]
-    fn damaged_input_gives_the_same_result_in_pieces_as_in_one() {
+    fn corrupt_input_parses_the_same_chunked_and_whole() {
         let mut random = StdRng::seed_from_u64(1);
         let alphabet = b"*$\r\n-019 \"'\\x\xff";
         for _ in 0..20_000 {

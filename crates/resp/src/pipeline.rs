@@ -13,30 +13,30 @@ use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use crate::{
     bulk_delete::{delete_all, flush},
     channels::Topic,
-    client::{Client, Replies},
-    command::{Call, Kind, Spec},
+    client::{Client, ReplyMode},
+    command::{Call, CommandKind, CommandSpec},
     commands::check_subcommand,
     connection::{Connection, Request},
-    error::{ABANDONED, Failure},
-    limits::{OTHER_ARGUMENTS_MAX, RUN_KEYS_MAX},
+    error::{ABANDONED, CommandError},
+    limits::{GROUP_KEYS_MAX, OTHER_ARGUMENTS_MAX},
     reply::{Reply, Version},
-    runs::Answers,
+    writes::CommandResults,
 };
 
 /// The first commands that go together, and how many keys they have at most.
-fn cut<'a, 'b>(
+fn next_group<'a, 'b>(
     requests: &'a [Request<'b>],
-    belongs: impl Fn(Kind) -> bool,
+    belongs: impl Fn(CommandKind) -> bool,
 ) -> (&'a [Request<'b>], usize) {
     let (mut count, mut keys) = (0, 0);
     for request in requests {
-        let more = request
+        let command_keys = request
             .valid_spec()
             .filter(|spec| belongs(spec.kind))
-            .map(|spec| spec.keys_max(request.words.len()));
-        match more {
-            Some(more) if count == 0 || keys + more <= RUN_KEYS_MAX => {
-                (count, keys) = (count + 1, keys + more)
+            .map(|spec| spec.keys_max(request.argument_ranges.len()));
+        match command_keys {
+            Some(command_keys) if count == 0 || keys + command_keys <= GROUP_KEYS_MAX => {
+                (count, keys) = (count + 1, keys + command_keys)
             }
             _ => break,
         }
@@ -45,77 +45,89 @@ fn cut<'a, 'b>(
 }
 
 impl Connection<'_> {
-    pub(crate) async fn answer_all(&mut self, mut requests: &[Request<'_>]) -> io::Result<()> {
-        while let Some(first) = requests.first().filter(|_| !self.is_ending) {
-            let began = Instant::now();
-            let answered = self.answer_run(first, requests).await?;
-            self.metrics.time(first.place, began.elapsed());
-            self.node.stats.commands.fetch_add(answered as u64, Ordering::Relaxed);
-            requests = requests.get(answered..).unwrap_or_default();
+    pub(crate) async fn execute_pipeline(
+        &mut self,
+        mut requests: &[Request<'_>],
+    ) -> io::Result<()> {
+        while let Some(first) = requests.first().filter(|_| !self.is_closing) {
+            let started = Instant::now();
+            let handled = self.execute_group(first, requests).await?;
+            self.metrics.record_duration(first.table_index, started.elapsed());
+            self.node.stats.commands.fetch_add(handled as u64, Ordering::Relaxed);
+            requests = requests.get(handled..).unwrap_or_default();
         }
         Ok(())
     }
 
     /// Answers the first command, and those after it that go with it. Gives their number.
-    async fn answer_run(
+    async fn execute_group(
         &mut self,
         first: &Request<'_>,
         requests: &[Request<'_>],
     ) -> io::Result<usize> {
-        let (spec, caller) = match self.permit(first) {
-            Ok(permitted) => permitted,
-            Err(failure) => return self.refuse(first, failure).await,
+        let (spec, caller) = match self.check_command(first) {
+            Ok(checked) => checked,
+            Err(failure) => return self.reject(first, failure).await,
         };
         let is_queued = self.queue.is_some()
             && !matches!(spec.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset");
-        let (run, keys) = match spec.kind {
-            _ if is_queued => cut(requests, |_| false),
-            Kind::Get | Kind::Write => cut(requests, |kind| kind == spec.kind),
-            Kind::Read => cut(requests, |kind| matches!(kind, Kind::Get | Kind::Read)),
-            _ => cut(requests, |_| false),
+        let (group, keys) = match spec.kind {
+            _ if is_queued => next_group(requests, |_| false),
+            CommandKind::Get | CommandKind::Write => next_group(requests, |kind| kind == spec.kind),
+            CommandKind::Read => {
+                next_group(requests, |kind| matches!(kind, CommandKind::Get | CommandKind::Read))
+            }
+            _ => next_group(requests, |_| false),
         };
         let demand = match spec.kind {
-            Kind::Plain | Kind::Session => Demand::Control,
+            CommandKind::Plain | CommandKind::Session => Demand::Control,
             _ if is_queued
                 || spec.name == "info"
-                || (spec.kind == Kind::Mode && !matches!(spec.name, "exec" | "watch")) =>
+                || (spec.kind == CommandKind::Mode && !matches!(spec.name, "exec" | "watch")) =>
             {
                 Demand::Control
             }
-            Kind::Write if keys > 1 => {
+            CommandKind::Write if keys > 1 => {
                 Demand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 }
             }
             _ => Demand::Entries { bytes: 0 },
         };
         let node = self.node;
-        let (session, run) = match node.service.enter_run(&caller, run.len(), demand) {
-            Ok((session, admitted)) => (session, run.get(..admitted).unwrap_or(run)),
-            Err(error) => return self.refuse(first, error.into()).await,
+        let (session, group) = match node.service.enter_group(&caller, group.len(), demand) {
+            Ok((session, admitted)) => (session, group.get(..admitted).unwrap_or(group)),
+            Err(error) => return self.reject(first, error.into()).await,
         };
         match (spec.kind, is_queued) {
-            (Kind::Get, false) if self.client.replies == Replies::On => {
-                self.get_all(&session, run).await?
+            (CommandKind::Get, false) if self.client.reply_mode == ReplyMode::On => {
+                self.get_all(&session, group).await?
             }
-            (Kind::Write, false)
-                if let Some(answer) = Box::pin(self.put_all(&session, run)).await =>
+            (CommandKind::Write, false)
+                if let Some(result) = Box::pin(self.put_all(&session, group)).await =>
             {
                 drop(session);
-                for request in run {
-                    self.answer(request, answer.clone()).await?;
+                for request in group {
+                    self.result(request, result.clone()).await?;
                 }
             }
-            _ => Box::pin(self.answer_others(&session, &caller, run, is_queued)).await?,
+            _ => Box::pin(self.execute_general(&session, &caller, group, is_queued)).await?,
         }
-        Ok(run.len())
+        Ok(group.len())
     }
 
     /// A command's row and its caller, where the connection may send it now.
-    fn permit(&mut self, request: &Request<'_>) -> Result<(&'static Spec, Arc<Caller>), Failure> {
-        let spec = request.valid_spec().ok_or_else(|| request.fault())?;
-        if request.words.len() > OTHER_ARGUMENTS_MAX && !matches!(spec.name, "del" | "unlink") {
-            return Err(Failure::Limit("the command has too many arguments; send fewer at a time"));
+    fn check_command(
+        &mut self,
+        request: &Request<'_>,
+    ) -> Result<(&'static CommandSpec, Arc<Caller>), CommandError> {
+        let spec = request.valid_spec().ok_or_else(|| request.validation_error())?;
+        if request.argument_ranges.len() > OTHER_ARGUMENTS_MAX
+            && !matches!(spec.name, "del" | "unlink")
+        {
+            return Err(CommandError::Limit(
+                "the command has too many arguments; send fewer at a time",
+            ));
         }
-        check_subcommand(spec.name, request.word(1), request.words.len())?;
+        check_subcommand(spec.name, request.range(1), request.argument_ranges.len())?;
         let caller = match spec.name {
             "auth" | "hello" | "quit" | "reset" => Arc::clone(Caller::anonymous()),
             // Neither the rate nor unreadable tokens refuse these: the commands behind them in a pipeline would run one by one, or in
@@ -138,83 +150,93 @@ impl Connection<'_> {
     }
 
     /// Answers a command that does not run. That aborts a transaction; a refused EXEC also ends it.
-    async fn refuse(&mut self, request: &Request<'_>, mut failure: Failure) -> io::Result<usize> {
+    async fn reject(
+        &mut self,
+        request: &Request<'_>,
+        mut error: CommandError,
+    ) -> io::Result<usize> {
         self.abort();
         if request.valid_spec().is_some_and(|spec| spec.name == "watch")
-            && !matches!(failure, Failure::Text(_))
+            && !matches!(error, CommandError::Text(_))
         {
-            self.watched().is_broken = true;
+            self.watched().has_failed = true;
         }
         if request.spec.is_some_and(|spec| spec.name == "exec") {
             let _ = self.discard();
-            if let Failure::Text(text) = &failure {
-                failure = format!(
+            if let CommandError::Text(text) = &error {
+                error = format!(
                     "EXECABORT Transaction discarded because of: {}",
                     text.trim_start_matches("ERR ")
                 )
                 .into();
             }
         }
-        self.answer(request, Err(failure)).await.map(|()| 1)
+        self.result(request, Err(error)).await.map(|()| 1)
     }
 
-    async fn answer_others(
+    async fn execute_general(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        run: &[Request<'_>],
+        group: &[Request<'_>],
         is_queued: bool,
     ) -> io::Result<()> {
-        let Some((first, call)) = run.first().and_then(|first| Some((first, first.call()?))) else {
+        let Some((first, call)) = group.first().and_then(|first| Some((first, first.call()?)))
+        else {
             return Ok(());
         };
-        let one = |answer| Ok(Answers::new(vec![answer]));
+        let single = |result| Ok(CommandResults::new(vec![result]));
         if !is_queued && matches!(call.spec.name, "ping" | "reset" | "quit") {
             self.deliver_committed().await?;
         }
-        let answers = match (call.spec.kind, call.spec.name) {
-            _ if is_queued => one(self.enqueue(call).inspect_err(|_| self.abort())),
-            (_, "unsubscribe") => Ok(Answers::new(
+        let results = match (call.spec.kind, call.spec.name) {
+            _ if is_queued => single(self.enqueue(call).inspect_err(|_| self.abort())),
+            (_, "unsubscribe") => Ok(CommandResults::new(
                 self.unsubscribe(("unsubscribe", Topic::Channel), call.arguments).await?,
             )),
-            (_, "punsubscribe") => Ok(Answers::new(
+            (_, "punsubscribe") => Ok(CommandResults::new(
                 self.unsubscribe(("punsubscribe", Topic::Pattern), call.arguments).await?,
             )),
-            (Kind::Mode, _) => self.change_mode(session, caller, call).await,
-            (Kind::Flush, _) => {
-                let answer = self
+            (CommandKind::Mode, _) => self.change_mode(session, caller, call).await,
+            (CommandKind::Flush, _) => {
+                let result = self
                     .socket
                     .while_connected(flush(session, caller, self.client.database, &call))
                     .await;
-                self.is_ending |= answer.is_none();
-                one(answer.unwrap_or(Err(ABANDONED)))
+                self.is_closing |= result.is_none();
+                single(result.unwrap_or(Err(ABANDONED)))
             }
-            (_, "del" | "unlink") if call.arguments.len() > RUN_KEYS_MAX => {
-                one(delete_all(session, caller, self.client.database, &call).await)
+            (_, "del" | "unlink") if call.arguments.len() > GROUP_KEYS_MAX => {
+                single(delete_all(session, caller, self.client.database, &call).await)
             }
             (_, "unwatch") => {
                 self.watched = None;
-                one(Ok(Reply::OK))
+                single(Ok(Reply::OK))
             }
             (_, "ping") if self.is_resp2_subscriber() && call.arguments.len() < 2 => {
-                one(Ok(Reply::Array(vec![
+                single(Ok(Reply::Array(vec![
                     Reply::bulk("pong"),
                     Reply::Bulk(call.arguments.first().cloned().unwrap_or_default()),
                 ])))
             }
-            (Kind::Plain | Kind::Session | Kind::Get | Kind::Read | Kind::Listing, _) => {
-                return self.read_all(session, caller, run).await;
-            }
-            (Kind::Write | Kind::Transfer | Kind::Script, _) => {
-                return self.transact_all(session, caller, run).await;
+            (
+                CommandKind::Plain
+                | CommandKind::Session
+                | CommandKind::Get
+                | CommandKind::Read
+                | CommandKind::Listing,
+                _,
+            ) => return self.read_all(session, caller, group).await,
+            (CommandKind::Write | CommandKind::Transfer | CommandKind::Script, _) => {
+                return self.transact_all(session, caller, group).await;
             }
         };
-        let Answers { all, meter: _meter } =
-            answers.unwrap_or_else(|failure| Answers::new(vec![Err(failure)]));
-        let _waiting = session.pause();
+        let CommandResults { results: all, meter: _meter } =
+            results.unwrap_or_else(|error| CommandResults::new(vec![Err(error)]));
+        let _paused = session.pause();
         let mut all = all.into_iter();
-        if let Some(answer) = all.next() {
-            self.answer(first, answer).await?;
+        if let Some(result) = all.next() {
+            self.result(first, result).await?;
         }
         for confirmation in all.flatten() {
             self.socket.send(confirmation, self.client.version).await?;
@@ -227,13 +249,13 @@ impl Connection<'_> {
         session: &Session<'_>,
         caller: &Arc<Caller>,
         call: Call,
-    ) -> Result<Answers, Failure> {
-        let Call { spec: Spec { name, .. }, arguments } = call;
+    ) -> Result<CommandResults, CommandError> {
+        let Call { spec: CommandSpec { name, .. }, arguments } = call;
         let topic = (*name, if name.starts_with('p') { Topic::Pattern } else { Topic::Channel });
-        let answer = match *name {
+        let result = match *name {
             "exec" => return self.exec(session, caller).await,
             "subscribe" | "psubscribe" => {
-                return self.subscribe(session, caller, topic, &arguments).map(Answers::new);
+                return self.subscribe(session, caller, topic, &arguments).map(CommandResults::new);
             }
             "multi" => self.multi(),
             "discard" => self.discard(),
@@ -250,10 +272,10 @@ impl Connection<'_> {
                 Ok(Reply::status("RESET"))
             }
             _ => {
-                self.is_ending = true;
+                self.is_closing = true;
                 Ok(Reply::OK)
             }
         };
-        Ok(Answers::new(vec![answer]))
+        Ok(CommandResults::new(vec![result]))
     }
 }

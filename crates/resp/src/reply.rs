@@ -33,8 +33,8 @@ pub(crate) enum Reply {
 }
 
 /// What follows the head of a reply.
-pub(crate) enum Body {
-    Nothing,
+pub(crate) enum ReplyBody {
+    Empty,
     /// These bytes, and the end of a line.
     Bytes(Bytes),
     Elements(Vec<Reply>),
@@ -64,7 +64,7 @@ impl Reply {
     }
 
     /// The memory that it keeps, about.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
                 Self::Status(bytes)
@@ -72,15 +72,15 @@ impl Reply {
                 | Self::Bulk(bytes)
                 | Self::BigNumber(bytes)
                 | Self::Verbatim(_, bytes) => bytes.len(),
-                Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => {
-                    all.iter().map(Self::weight).sum()
+                Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
+                    items.iter().map(Self::memory_bytes).sum()
                 }
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
             }
     }
 
     /// Appends its head. The rest is left to the caller, which can send in between.
-    pub(crate) fn write_head(self, out: &mut Vec<u8>, version: Version) -> Body {
+    pub(crate) fn write_header(self, out: &mut Vec<u8>, version: Version) -> ReplyBody {
         let is_resp3 = version == Version::Resp3;
         let (kind, count, elements) = match self {
             Self::Status(text) => return write_line(out, b'+', &text),
@@ -92,7 +92,7 @@ impl Reply {
                 return write_line(out, b',', number.to_string().to_lowercase().as_bytes());
             }
             Self::Double(number) => {
-                return Self::bulk(number.to_string().to_lowercase()).write_head(out, version);
+                return Self::bulk(number.to_string().to_lowercase()).write_header(out, version);
             }
             Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
             Self::Null => return write_line(out, b'$', b"-1"),
@@ -102,27 +102,27 @@ impl Reply {
                 write_length(out, b'=', bytes.len() + 4);
                 out.extend_from_slice(&format);
                 out.push(b':');
-                return Body::Bytes(bytes);
+                return ReplyBody::Bytes(bytes);
             }
             Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
                 write_length(out, b'$', bytes.len());
-                return Body::Bytes(bytes);
+                return ReplyBody::Bytes(bytes);
             }
-            Self::Set(all) if is_resp3 => (b'~', all.len(), all),
-            Self::Map(all) if is_resp3 => (b'%', all.len() / 2, all),
-            Self::Push(all) if is_resp3 => (b'>', all.len(), all),
-            Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => {
-                (b'*', all.len(), all)
+            Self::Set(items) if is_resp3 => (b'~', items.len(), items),
+            Self::Map(items) if is_resp3 => (b'%', items.len() / 2, items),
+            Self::Push(items) if is_resp3 => (b'>', items.len(), items),
+            Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
+                (b'*', items.len(), items)
             }
         };
         write_length(out, kind, count);
-        Body::Elements(elements)
+        ReplyBody::Elements(elements)
     }
 }
 
 impl From<bool> for Reply {
-    fn from(is_so: bool) -> Self {
-        Self::Integer(is_so.into())
+    fn from(value: bool) -> Self {
+        Self::Integer(value.into())
     }
 }
 
@@ -135,7 +135,7 @@ impl From<Option<Bytes>> for Reply {
 /// Appends a value, or its absence, without a `Reply`.
 pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&Bytes>, version: Version) {
     let Some(value) = value else {
-        Reply::Null.write_head(out, version);
+        Reply::Null.write_header(out, version);
         return;
     };
     write_length(out, b'$', value.len());
@@ -150,9 +150,9 @@ fn write_length(out: &mut Vec<u8>, kind: u8, length: usize) {
 }
 
 /// A line break in the text, which may be a client's own, would begin another reply.
-fn write_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) -> Body {
+fn write_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) -> ReplyBody {
     out.push(kind);
     out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
     out.extend_from_slice(b"\r\n");
-    Body::Nothing
+    ReplyBody::Empty
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use kvstore_net::{Seat, Stream};
+use kvstore_net::{ConnectionState, Stream};
 use kvstore_service::{Budget, Reservation};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -20,29 +20,29 @@ use tokio::{
 
 use crate::{
     limits::{
-        DISCONNECT_GRACE, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, SEND_TIMEOUT_WITHOUT_MEMORY,
-        TURN_BYTES_MAX,
+        DISCONNECT_GRACE, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
+        SEND_TIMEOUT_WITHOUT_MEMORY,
     },
-    reply::{Body, Reply, Version},
+    reply::{Reply, ReplyBody, Version},
 };
 
 /// How often received bytes are held at most: the buffer doubles as it grows, and a value is copied once on its way to the disk.
-const COPIES: u64 = 2;
+const MEMORY_FACTOR: u64 = 2;
 /// How often a listing checks whether its client is still connected.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Socket {
     pub(crate) stream: Stream,
-    seat: Arc<Seat>,
+    state: Arc<ConnectionState>,
     /// What has come and is not parsed yet.
     pub(crate) input: BytesMut,
     pub(crate) output: Vec<u8>,
     /// Bytes that have come since the turn began, and before it without being answered; and their share of the budget.
     received: usize,
-    share: Reservation,
+    reservation: Reservation,
     /// How much is received while the client does not read. Many send a whole pipeline first.
     read_ahead_bytes: usize,
-    backlog: Option<Box<Backlog>>,
+    backlog: Option<Box<ReplyBacklog>>,
     /// What a backlog takes its memory from; `None` where there is to be none.
     backlog_budget: Option<Budget>,
     /// The budget for the buffers of a connection that waits until its client reads.
@@ -51,22 +51,23 @@ pub(crate) struct Socket {
 
 /// Replies that the client has not taken while it goes on sending. They are never more than the commands that wait, so a long pipeline
 /// of writes, whose replies are short, is served as it comes.
-struct Backlog {
+struct ReplyBacklog {
     bytes: BytesMut,
-    share: Reservation,
+    reservation: Reservation,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Stream, seat: Arc<Seat>, budget: &Budget) -> Self {
-        let (input, output, share) = (BytesMut::new(), Vec::new(), budget.nothing());
+    pub(crate) fn new(stream: Stream, state: Arc<ConnectionState>, budget: &Budget) -> Self {
+        let (input, output, reservation) =
+            (BytesMut::new(), Vec::new(), budget.empty_reservation());
         let reply_budget = budget.clone();
         Self {
             stream,
-            seat,
+            state,
             input,
             output,
             received: 0,
-            share,
+            reservation,
             read_ahead_bytes: 0,
             backlog: None,
             backlog_budget: None,
@@ -75,14 +76,15 @@ impl Socket {
     }
 
     /// Takes its memory from another budget from now on, and reads ahead so far.
-    pub(crate) fn trust(
+    pub(crate) fn set_authenticated(
         &mut self,
         budget: &Budget,
         reply_budget: &Budget,
         read_ahead_bytes: usize,
     ) {
         if self.read_ahead_bytes != read_ahead_bytes {
-            (self.share, self.read_ahead_bytes) = (budget.nothing(), read_ahead_bytes);
+            (self.reservation, self.read_ahead_bytes) =
+                (budget.empty_reservation(), read_ahead_bytes);
             (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
         }
     }
@@ -105,7 +107,7 @@ impl Socket {
     /// Receives more, up to what a turn takes. Fails with `OutOfMemory` where the budget has no room, and with `UnexpectedEof` at the end.
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (before, mut read) = (self.input.len(), ready!(self.poll_read(cx))?);
-        while read == RECEIVE_BYTES && self.input.len() - before < TURN_BYTES_MAX {
+        while read == RECEIVE_BYTES && self.input.len() - before < ITERATION_BYTES_MAX {
             // An error comes again once what has come is answered.
             let Poll::Ready(Ok(more)) = self.poll_read(cx) else { break };
             read = more;
@@ -115,7 +117,7 @@ impl Socket {
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.received > RECEIVE_BYTES
-            && !self.share.set((self.received + RECEIVE_BYTES) as u64 * COPIES)
+            && !self.reservation.resize((self.received + RECEIVE_BYTES) as u64 * MEMORY_FACTOR)
         {
             return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
@@ -132,18 +134,20 @@ impl Socket {
     }
 
     /// Sends what is left of a turn, and frees its memory.
-    pub(crate) async fn end_turn(&mut self) -> io::Result<()> {
+    pub(crate) async fn end_iteration(&mut self) -> io::Result<()> {
         self.flush().await?;
         self.output = Vec::new();
         if self.input.len() <= RECEIVE_BYTES {
             // The rest would keep the whole of a large buffer.
             self.input = BytesMut::from(&*self.input);
             self.received = self.input.len();
-            let _ = self.share.set(0);
+            let _ = self.reservation.resize(0);
         } else if self.input.len() < self.received / 2 {
             self.input = BytesMut::from(&*self.input);
             self.received = self.input.len();
-            let _ = self.share.set(self.share.bytes().min(self.received as u64 * COPIES));
+            let _ = self
+                .reservation
+                .resize(self.reservation.bytes().min(self.received as u64 * MEMORY_FACTOR));
         }
         Ok(())
     }
@@ -170,10 +174,10 @@ impl Socket {
     pub(crate) async fn send(&mut self, reply: Reply, version: Version) -> io::Result<()> {
         let (mut next, mut open) = (Some(reply), Vec::new());
         loop {
-            match next.map(|reply| reply.write_head(&mut self.output, version)) {
-                Some(Body::Nothing) => {}
-                Some(Body::Elements(elements)) => open.push(elements.into_iter()),
-                Some(Body::Bytes(bytes)) => {
+            match next.map(|reply| reply.write_header(&mut self.output, version)) {
+                Some(ReplyBody::Empty) => {}
+                Some(ReplyBody::Elements(elements)) => open.push(elements.into_iter()),
+                Some(ReplyBody::Bytes(bytes)) => {
                     if bytes.len() < SEND_BYTES {
                         self.output.extend_from_slice(&bytes);
                     } else {
@@ -209,11 +213,12 @@ impl Socket {
             return done;
         }
         // While it waits, the connection keeps its output buffer and its parsed commands, which are a few times as large as their text.
-        let share = self
+        let reservation = self
             .reply_budget
-            .reserve((buffer_bytes + (4 * self.received).min(2 * TURN_BYTES_MAX)) as u64);
-        let patience = if share.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
-        let mut timeout = pin!(tokio::time::sleep(patience));
+            .reserve((buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX)) as u64);
+        let send_timeout =
+            if reservation.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
+        let mut timeout = pin!(tokio::time::sleep(send_timeout));
         let done = poll_fn(|cx| {
             let before = (bytes.len() + self.backlog_bytes(), self.received);
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
@@ -230,14 +235,14 @@ impl Socket {
                 }
             }
             if before != (bytes.len() + self.backlog_bytes(), self.received) {
-                self.seat.goes_on();
-                timeout.as_mut().reset(Instant::now() + patience);
+                self.state.clear_stalled();
+                timeout.as_mut().reset(Instant::now() + send_timeout);
             }
-            self.seat.waits_for_client();
+            self.state.mark_stalled();
             timeout.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
         })
         .await;
-        self.seat.goes_on();
+        self.state.clear_stalled();
         done
     }
 
@@ -248,19 +253,26 @@ impl Socket {
     /// Appends bytes to the backlog, where it has room for them.
     fn defer(&mut self, bytes: &[u8]) -> bool {
         let length = self.backlog_bytes() + bytes.len();
-        let Some(budget) =
-            self.backlog_budget.as_ref().filter(|_| length.max(TURN_BYTES_MAX) <= self.input.len())
+        let Some(budget) = self
+            .backlog_budget
+            .as_ref()
+            .filter(|_| length.max(ITERATION_BYTES_MAX) <= self.input.len())
         else {
             return false;
         };
         let backlog = self.backlog.get_or_insert_with(|| {
-            Box::new(Backlog { bytes: BytesMut::new(), share: budget.nothing() })
+            Box::new(ReplyBacklog {
+                bytes: BytesMut::new(),
+                reservation: budget.empty_reservation(),
+            })
         });
-        let has_room = backlog.share.set(backlog.share.bytes().max(length as u64 * COPIES));
-        if has_room {
+        let is_reserved = backlog
+            .reservation
+            .resize(backlog.reservation.bytes().max(length as u64 * MEMORY_FACTOR));
+        if is_reserved {
             backlog.bytes.extend_from_slice(bytes);
         }
-        has_room
+        is_reserved
     }
 
     /// Writes the backlog, then these bytes.

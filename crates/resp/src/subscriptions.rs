@@ -3,20 +3,20 @@
 use std::{collections::HashMap, io, pin::pin, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_service::{Caller, Right, Session};
+use kvstore_service::{Caller, Permission, Session};
 
 use crate::{
     channels::{Topic, channel},
-    command::Answer,
+    command::CommandResult,
     connection::{Connection, Subscriptions},
-    error::Failure,
+    error::CommandError,
     glob::Glob,
-    limits::{DELIVERY_WAIT_MAX, SUBSCRIPTIONS_MAX, TURN_COMMANDS_MAX},
+    limits::{DELIVERY_WAIT_MAX, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
     mailbox::Mailbox,
     reply::Reply,
 };
 
-fn confirmation(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> Answer {
+fn confirmation(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> CommandResult {
     Ok(Reply::Push(vec![Reply::bulk(command), name.into(), Reply::count(subscriptions)]))
 }
 
@@ -32,16 +32,18 @@ impl Connection<'_> {
         caller: &Arc<Caller>,
         (command, topic): (&'static str, Topic),
         names: &[Bytes],
-    ) -> Result<Vec<Answer>, Failure> {
+    ) -> Result<Vec<CommandResult>, CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
             return Err(
                 format!("ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions").into()
             );
         }
-        session.check(Right::Read)?;
+        session.check(Permission::Read)?;
         for name in names {
             match topic {
-                Topic::Channel => caller.check_key(Right::Read, channel(name)?.permission_key())?,
+                Topic::Channel => {
+                    caller.check_key(Permission::Read, channel(name)?.permission_key())?
+                }
                 Topic::Pattern => drop(Glob::new(name)?),
             }
         }
@@ -52,7 +54,7 @@ impl Connection<'_> {
         for name in names {
             let name = session
                 .reserve(name.len() as u64 + SUBSCRIPTION_BYTES)?
-                .hold(Bytes::copy_from_slice(name));
+                .attach(Bytes::copy_from_slice(name));
             let subscription = self.node.channels.subscribe(
                 (session, caller),
                 (topic, name.clone()),
@@ -80,7 +82,7 @@ impl Connection<'_> {
         &mut self,
         (command, topic): (&'static str, Topic),
         mut names: Vec<Bytes>,
-    ) -> io::Result<Vec<Answer>> {
+    ) -> io::Result<Vec<CommandResult>> {
         if names.is_empty() {
             let topics =
                 self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
@@ -130,7 +132,7 @@ impl Connection<'_> {
 
     /// Sends a limited number of messages, so that the connection's commands are not starved.
     pub(crate) async fn deliver(&mut self) -> io::Result<()> {
-        self.deliver_up_to(TURN_COMMANDS_MAX).await
+        self.deliver_up_to(ITERATION_COMMANDS_MAX).await
     }
 
     async fn deliver_queued(&mut self) -> io::Result<()> {

@@ -13,10 +13,10 @@ use kvstore_storage::Reason;
 use kvstore_types::{Key, KeyRange, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Grant, Right, ServiceError, TokenRecord, messages};
+use crate::{Grant, Permission, ServiceError, TokenRecord, messages};
 
 /// The name of the server's own token, and of callers where no token is needed.
-pub(crate) const OF_SERVER: &str = "-";
+pub(crate) const ROOT_NAME: &str = "-";
 /// Prefixes that a refusal lists.
 const LISTED_PREFIXES_MAX: usize = 5;
 
@@ -26,37 +26,38 @@ pub struct Caller {
     name: Box<str>,
     grants: Vec<Grant>,
     /// The rights of all grants, as bits.
-    rights: u8,
+    permission_bits: u8,
     expires_at: Option<Timestamp>,
     requests_per_second: Option<NonZeroU32>,
     rate: Option<DefaultDirectRateLimiter>,
     /// For each request: asking the token for it would take a lock.
-    has_ended: AtomicBool,
-    ended: CancellationToken,
+    is_revoked: AtomicBool,
+    revocation: CancellationToken,
 }
 
 impl Caller {
     /// A caller without rights, for requests that need no token: probes, documents, a protocol's handshake.
     #[must_use]
     pub fn anonymous() -> &'static Arc<Self> {
-        static ONE: LazyLock<Arc<Caller>> =
-            LazyLock::new(|| Arc::new(Caller::new(OF_SERVER, Vec::new(), None)));
-        &ONE
+        static INSTANCE: LazyLock<Arc<Caller>> =
+            LazyLock::new(|| Arc::new(Caller::new(ROOT_NAME, Vec::new(), None)));
+        &INSTANCE
     }
 
     /// The caller of a server without tokens.
     pub(crate) fn unrestricted() -> &'static Arc<Self> {
-        static ONE: LazyLock<Arc<Caller>> = LazyLock::new(|| Arc::new(Caller::with_all_rights()));
-        &ONE
+        static INSTANCE: LazyLock<Arc<Caller>> =
+            LazyLock::new(|| Arc::new(Caller::with_all_permissions()));
+        &INSTANCE
     }
 
     /// One that may do everything until its token is another one.
-    pub(crate) fn with_all_rights() -> Self {
-        Self::new(OF_SERVER, vec![Grant::unscoped(&Right::ALL)], None)
+    pub(crate) fn with_all_permissions() -> Self {
+        Self::new(ROOT_NAME, vec![Grant::unscoped(&Permission::ALL)], None)
     }
 
     /// The bearer of a token, with these grants.
-    pub(crate) fn of_token(record: &TokenRecord, grants: Vec<Grant>) -> Self {
+    pub(crate) fn from_token(record: &TokenRecord, grants: Vec<Grant>) -> Self {
         Self {
             expires_at: record.expires_at(),
             ..Self::new(&record.name, grants, record.requests_per_second)
@@ -66,16 +67,16 @@ impl Caller {
     fn new(name: &str, grants: Vec<Grant>, requests_per_second: Option<NonZeroU32>) -> Self {
         Self {
             name: name.into(),
-            rights: grants
+            permission_bits: grants
                 .iter()
                 .flat_map(|grant| &grant.rights)
-                .fold(0, |all, right| all | *right as u8),
+                .fold(0, |all, permission| all | *permission as u8),
             grants,
             expires_at: None,
             requests_per_second,
             rate: requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
-            has_ended: AtomicBool::new(false),
-            ended: CancellationToken::new(),
+            is_revoked: AtomicBool::new(false),
+            revocation: CancellationToken::new(),
         }
     }
 
@@ -105,30 +106,30 @@ impl Caller {
 
     /// Whether it has a right, over some keys at least.
     #[must_use]
-    pub const fn has(&self, right: Right) -> bool {
-        self.rights & right as u8 != 0
+    pub const fn has(&self, permission: Permission) -> bool {
+        self.permission_bits & permission as u8 != 0
     }
 
     /// Whether its rights have ended since it was made.
     #[must_use]
-    pub fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Relaxed)
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
     }
 
     /// Ends its rights, and what it has open.
-    pub(crate) fn end(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
-        self.ended.cancel();
+    pub(crate) fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Relaxed);
+        self.revocation.cancel();
     }
 
     /// Is cancelled when its rights end.
     #[must_use]
-    pub fn ended(&self) -> CancellationToken {
-        self.ended.clone()
+    pub fn revocation(&self) -> CancellationToken {
+        self.revocation.clone()
     }
 
     /// Counts commands for the rate limit. Returns how many of them it allows.
-    pub(crate) fn take_turns(&self, commands: usize) -> Result<usize, Reason> {
+    pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, Reason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
         if u32::try_from(commands)
             .ok()
@@ -139,44 +140,44 @@ impl Caller {
         }
         match (0..commands).take_while(|_| rate.check().is_ok()).count() {
             0 if commands > 0 => Err(Reason::RateLimited),
-            some => Ok(some),
+            allowed => Ok(allowed),
         }
     }
 
     /// Checks a right that has nothing to do with keys.
-    pub(crate) fn check(&self, right: Right) -> Result<(), ServiceError> {
-        if self.has_ended() {
+    pub(crate) fn check(&self, permission: Permission) -> Result<(), ServiceError> {
+        if self.is_revoked() {
             // While the request was on its way.
-            return Err(ServiceError::RightsEnded);
+            return Err(ServiceError::TokenRevoked);
         }
-        if self.has(right) {
+        if self.has(permission) {
             Ok(())
         } else {
-            Err(ServiceError::Forbidden { right, keys: Box::default() })
+            Err(ServiceError::Forbidden { permission, keys: Box::default() })
         }
     }
 
     /// Whether it may see what is stored under a key.
     #[must_use]
     pub fn may_read(&self, key: &Key) -> bool {
-        self.may_read_text(key.as_str())
+        self.may_read_str(key.as_str())
     }
 
-    pub(crate) fn may_read_text(&self, key: &str) -> bool {
-        !self.has_ended()
+    pub(crate) fn may_read_str(&self, key: &str) -> bool {
+        !self.is_revoked()
             && !messages::is_reserved(key)
-            && self.covers(Right::Read, |prefix| key.starts_with(prefix))
+            && self.covers(Permission::Read, |prefix| key.starts_with(prefix))
     }
 
     /// The prefixes over which it has a right; the empty one where that covers all keys.
     ///
     /// # Errors
     /// It does not have the right at all.
-    pub fn prefixes(&self, right: Right) -> Result<Vec<&str>, ServiceError> {
-        self.check(right)?;
-        let all = self.grants_with(right).any(|grant| grant.prefixes.is_empty()).then_some("");
+    pub fn prefixes(&self, permission: Permission) -> Result<Vec<&str>, ServiceError> {
+        self.check(permission)?;
+        let all = self.grants_with(permission).any(|grant| grant.prefixes.is_empty()).then_some("");
         Ok(self
-            .grants_with(right)
+            .grants_with(permission)
             .flat_map(|grant| &grant.prefixes)
             .map(|prefix| &**prefix)
             .chain(all)
@@ -187,60 +188,64 @@ impl Caller {
     ///
     /// # Errors
     /// It does not have it.
-    pub fn check_key(&self, right: Right, key: &Key) -> Result<(), ServiceError> {
+    pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
         if messages::is_reserved(key.as_str()) {
             let keys =
                 format!("{:?}, because that name is reserved for published messages", key.as_str());
-            return Err(ServiceError::Forbidden { right, keys: keys.into() });
+            return Err(ServiceError::Forbidden { permission, keys: keys.into() });
         }
         self.check_keys(
-            right,
+            permission,
             || format!("{:?}", key.as_str()),
             |prefix| key.as_str().starts_with(prefix),
         )
     }
 
     /// Checks a right over all keys of a range.
-    pub(crate) fn check_range(&self, right: Right, range: &KeyRange) -> Result<(), ServiceError> {
+    pub(crate) fn check_range(
+        &self,
+        permission: Permission,
+        range: &KeyRange,
+    ) -> Result<(), ServiceError> {
         let keys = || match range.lower_text() {
             "\u{1}" => "a range without a prefix".to_owned(),
             text => format!("a part of the range from {text:?}"),
         };
-        self.check_keys(right, keys, |prefix| range.lies_within(prefix))
+        self.check_keys(permission, keys, |prefix| range.lies_within(prefix))
     }
 
     fn check_keys(
         &self,
-        right: Right,
+        permission: Permission,
         keys: impl FnOnce() -> String,
-        holds: impl Fn(&str) -> bool,
+        matches_prefix: impl Fn(&str) -> bool,
     ) -> Result<(), ServiceError> {
-        self.check(right)?;
-        if self.covers(right, holds) {
+        self.check(permission)?;
+        if self.covers(permission, matches_prefix) {
             return Ok(());
         }
         let keys = format!(
             "{}; the token may {} only keys that begin with {}",
             keys(),
-            right.name(),
-            self.listed_prefixes(right)
+            permission.name(),
+            self.listed_prefixes(permission)
         );
-        Err(ServiceError::Forbidden { right, keys: keys.into() })
+        Err(ServiceError::Forbidden { permission, keys: keys.into() })
     }
 
-    fn covers(&self, right: Right, holds: impl Fn(&str) -> bool) -> bool {
-        self.grants_with(right).any(|grant| {
-            grant.prefixes.is_empty() || grant.prefixes.iter().any(|prefix| holds(prefix))
+    fn covers(&self, permission: Permission, matches_prefix: impl Fn(&str) -> bool) -> bool {
+        self.grants_with(permission).any(|grant| {
+            grant.prefixes.is_empty() || grant.prefixes.iter().any(|prefix| matches_prefix(prefix))
         })
     }
 
-    fn grants_with(&self, right: Right) -> impl Iterator<Item = &Grant> {
-        self.grants.iter().filter(move |grant| grant.rights.contains(&right))
+    fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &Grant> {
+        self.grants.iter().filter(move |grant| grant.rights.contains(&permission))
     }
 
     /// The prefixes of a right, for a message.
-    fn listed_prefixes(&self, right: Right) -> String {
-        let mut prefixes = self.grants_with(right).flat_map(|grant| &grant.prefixes);
+    fn listed_prefixes(&self, permission: Permission) -> String {
+        let mut prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
         let mut listed: Vec<_> = prefixes
             .by_ref()
             .take(LISTED_PREFIXES_MAX)
@@ -261,17 +266,17 @@ mod tests {
         Key::new(text).expect("a key")
     }
 
-    fn reading(prefixes: &[&str]) -> Grant {
+    fn read_grant(prefixes: &[&str]) -> Grant {
         Grant {
-            rights: vec![Right::Read],
+            rights: vec![Permission::Read],
             prefixes: prefixes.iter().copied().map(Into::into).collect(),
         }
     }
 
     #[test]
-    fn a_right_holds_for_the_keys_under_its_prefixes() {
-        let caller = Caller::new("a", vec![reading(&["todo:", "user:1/"])], None);
-        let all = Caller::new("a", vec![reading(&[])], None);
+    fn permission_covers_keys_under_its_prefixes() {
+        let caller = Caller::new("a", vec![read_grant(&["todo:", "user:1/"])], None);
+        let all = Caller::new("a", vec![read_grant(&[])], None);
         for (text, allowed) in [
             ("todo:", true),
             ("todo:1", true),
@@ -280,16 +285,19 @@ mod tests {
             ("tod", false),
             ("z", false),
         ] {
-            assert_eq!(caller.check_key(Right::Read, &key(text)).is_ok(), allowed, "{text}");
-            assert!(all.check_key(Right::Read, &key(text)).is_ok(), "{text}");
-            assert!(all.check_key(Right::Write, &key(text)).is_err(), "{text}");
-            assert!(Caller::unrestricted().check_key(Right::Write, &key(text)).is_ok(), "{text}");
+            assert_eq!(caller.check_key(Permission::Read, &key(text)).is_ok(), allowed, "{text}");
+            assert!(all.check_key(Permission::Read, &key(text)).is_ok(), "{text}");
+            assert!(all.check_key(Permission::Write, &key(text)).is_err(), "{text}");
+            assert!(
+                Caller::unrestricted().check_key(Permission::Write, &key(text)).is_ok(),
+                "{text}"
+            );
         }
     }
 
     #[test]
-    fn a_range_is_allowed_where_all_of_it_is() {
-        let caller = Caller::new("a", vec![reading(&["todo:"])], None);
+    fn range_is_allowed_only_if_fully_covered() {
+        let caller = Caller::new("a", vec![read_grant(&["todo:"])], None);
         let range = |start: &str, end: &str, prefix: &str| {
             let key = |text: &str| (!text.is_empty()).then(|| key(text));
             KeyRange::new(key(start), key(end), Some(prefix)).expect("a range")
@@ -306,7 +314,7 @@ mod tests {
             ("", "todo:b", "", false),
         ] {
             assert_eq!(
-                caller.check_range(Right::Read, &range(start, end, prefix)).is_ok(),
+                caller.check_range(Permission::Read, &range(start, end, prefix)).is_ok(),
                 allowed,
                 "{start}..{end} {prefix}"
             );

@@ -68,7 +68,7 @@ impl TokenRecord {
     }
 
     pub(crate) fn is_valid_at(&self, now: Timestamp) -> bool {
-        self.expires_at().is_none_or(|end| end > now)
+        self.expires_at().is_none_or(|expiry| expiry > now)
     }
 }
 
@@ -127,30 +127,30 @@ impl AccessDocument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Right;
+    use crate::Permission;
 
     #[test]
-    fn the_first_grant_is_stored_where_earlier_versions_read_it() {
-        let earlier = r#"{"name":"a","rights":["read"],"prefixes":["team/"],"created_at":0,"expires_at":null,"requests_per_second":null,"hash":"00"}"#;
-        let mut record: TokenRecord = serde_json::from_str(earlier).expect("a record");
+    fn first_grant_is_stored_in_the_legacy_fields() {
+        let legacy_json = r#"{"name":"a","rights":["read"],"prefixes":["team/"],"created_at":0,"expires_at":null,"requests_per_second":null,"hash":"00"}"#;
+        let mut record: TokenRecord = serde_json::from_str(legacy_json).expect("a record");
         assert_eq!(
             record.grants(),
-            [Grant { rights: vec![Right::Read], prefixes: vec!["team/".into()] }]
+            [Grant { rights: vec![Permission::Read], prefixes: vec!["team/".into()] }]
         );
-        assert_eq!(serde_json::to_string(&record).expect("JSON"), earlier);
-        record.further_grants.push(Grant::unscoped(&[Right::Write]));
+        assert_eq!(serde_json::to_string(&record).expect("JSON"), legacy_json);
+        record.further_grants.push(Grant::unscoped(&[Permission::Write]));
         let stored = serde_json::to_string(&record).expect("JSON");
         assert_eq!(
             stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""),
-            earlier
+            legacy_json
         );
     }
 
     #[test]
-    fn what_a_later_version_wrote_is_no_document() {
+    fn newer_or_invalid_documents_are_rejected() {
         let new = NewToken {
             name: "a".into(),
-            grants: vec![Grant::unscoped(&[Right::Read])],
+            grants: vec![Grant::unscoped(&[Permission::Read])],
             ttl_seconds: Some(1),
             requests_per_second: None,
         };
@@ -161,10 +161,10 @@ mod tests {
         );
         let document = AccessDocument { format: FORMAT, tokens: vec![token.clone()] };
         assert_eq!(AccessDocument::parse(&document.to_bytes()), Ok(document));
-        let (later, twice) =
+        let (later, duplicates) =
             (AccessDocument { format: FORMAT + 1, tokens: vec![] }, vec![token.clone(), token]);
-        for wrong in [later, AccessDocument { format: FORMAT, tokens: twice }] {
-            assert!(AccessDocument::parse(&wrong.to_bytes()).is_err());
+        for invalid in [later, AccessDocument { format: FORMAT, tokens: duplicates }] {
+            assert!(AccessDocument::parse(&invalid.to_bytes()).is_err());
         }
         assert!(
             AccessDocument::parse(br#"{"format":1,"tokens":[{"name":"a","rights":["fly"]}]}"#)

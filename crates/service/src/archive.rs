@@ -2,7 +2,7 @@
 
 use kvstore_storage::StoreError;
 
-use crate::{Right, ServiceError, Session};
+use crate::{Permission, ServiceError, Session};
 
 impl Session<'_> {
     /// Starts an archive snapshot in the background. Health reports when it is complete.
@@ -10,7 +10,7 @@ impl Session<'_> {
     /// # Errors
     /// The caller is not an administrator, or this node does not write an archive.
     pub fn request_archive_snapshot(&self) -> Result<(), ServiceError> {
-        self.caller.check(Right::Admin)?;
+        self.caller.check(Permission::Admin)?;
         if !self.archive.as_ref().is_some_and(|archive| archive.request_snapshot()) {
             let reason = "this node does not write an archive. Start the server with --archive, and in a cluster send the request to the leader";
             return Err(StoreError::NotSupported(reason).into());

@@ -24,14 +24,14 @@ impl CallerCache {
         service: &Service,
         token: Option<&[u8]>,
     ) -> Result<&Arc<Caller>, Unauthenticated> {
-        let generation = service.known_tokens().generation();
+        let generation = service.token_cache().generation();
         let cached = match self.0.take() {
             Some(cached) if cached.generation == generation && cached.token.as_deref() == token => {
                 cached
             }
             _ => CachedCaller {
                 generation,
-                caller: service.known_tokens().caller(token)?,
+                caller: service.token_cache().caller(token)?,
                 token: token.map(Into::into),
             },
         };

@@ -15,7 +15,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Held, Reason, Reservation, Store, StoreError};
+use kvstore_storage::{Reason, Reservation, Reserved, Store, StoreError};
 use kvstore_types::{
     ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
     RangeQuery,
@@ -24,11 +24,11 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, Demand, Right, Service, ServiceError, Session, messages, read_range::read_page,
+    Caller, Demand, Permission, Service, ServiceError, Session, messages, read_range::read_page,
 };
 
 /// Between two looks whether there is memory for changes.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a read skips changes that its client must not see, before it returns an empty page.
 const SKIP_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -58,7 +58,7 @@ pub struct ChangesPage {
     /// What the reader knew before does not count any more: the entries come anew.
     pub is_reset: bool,
     /// Whether it tells anything but a place.
-    pub has_news: bool,
+    pub has_updates: bool,
     /// The page's shares of the budget; to be kept until it is sent.
     pub reservations: Vec<Reservation>,
 }
@@ -66,22 +66,22 @@ pub struct ChangesPage {
 impl ChangesPage {
     /// A page that tells a place alone.
     #[must_use]
-    pub const fn nothing(next: ChangesCursor) -> Self {
+    pub const fn empty(next: ChangesCursor) -> Self {
         Self {
             events: Vec::new(),
             next,
             is_current: false,
             is_reset: false,
-            has_news: false,
+            has_updates: false,
             reservations: Vec::new(),
         }
     }
 }
 
 /// A client that follows the changes.
-pub struct Listener {
+pub struct Watcher {
     store: Arc<dyn Store>,
-    place: ChangesCursor,
+    cursor: ChangesCursor,
     range: KeyRange,
     query: ChangesQuery,
     /// Whether the reader was told that it knows all.
@@ -90,9 +90,9 @@ pub struct Listener {
     is_internal: bool,
     stopping: CancellationToken,
     /// The rights of its client have ended.
-    ended: CancellationToken,
+    revocation: CancellationToken,
     /// One of a limited number, for those that wait.
-    _waiting: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Session<'_> {
@@ -100,27 +100,28 @@ impl Session<'_> {
     ///
     /// # Errors
     /// It waits, and too many do already; or the store keeps no changes.
-    pub fn listen(&self, query: ChangesQuery, waits: bool) -> Result<Listener, ServiceError> {
+    pub fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
         let range = KeyRange::prefix(&query.prefix);
-        self.caller.check_range(Right::Read, &range)?;
-        let waiting = waits.then(|| Arc::clone(&self.listeners).try_acquire_owned()).transpose();
-        let waiting = waiting.map_err(|_| Reason::TooManyListeners)?;
+        self.caller.check_range(Permission::Read, &range)?;
+        let permit =
+            waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
+        let permit = permit.map_err(|_| Reason::TooManyListeners)?;
         // Asked in any case: a store that keeps none says so at once.
         let feed = self.store.changes_end()?;
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
-        let place = query.after.clone().unwrap_or(ChangesCursor { feed, known });
-        let (store, stopping, ended) =
-            (Arc::clone(&self.store), self.stopping.clone(), self.caller.ended());
-        Ok(Listener {
+        let cursor = query.after.clone().unwrap_or(ChangesCursor { feed, known });
+        let (store, stopping, revocation) =
+            (Arc::clone(&self.store), self.stopping.clone(), self.caller.revocation());
+        Ok(Watcher {
             store,
-            place,
+            cursor,
             range,
             query,
             is_current: false,
             is_internal: false,
             stopping,
-            ended,
-            _waiting: waiting,
+            revocation,
+            _permit: permit,
         })
     }
 
@@ -129,7 +130,7 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The store keeps no changes.
-    pub fn listen_for_messages(&self) -> Result<Listener, ServiceError> {
+    pub fn watch_messages(&self) -> Result<Watcher, ServiceError> {
         let prefix = messages::PREFIX.into();
         let query = ChangesQuery {
             after: None,
@@ -138,9 +139,9 @@ impl Session<'_> {
             limit: 1_000,
             projection: Projection::Full,
         };
-        Ok(Listener {
+        Ok(Watcher {
             is_internal: true,
-            ..self.enter(Caller::unrestricted(), Demand::Control)?.listen(query, false)?
+            ..self.enter(Caller::unrestricted(), Demand::Control)?.watch(query, false)?
         })
     }
 }
@@ -148,7 +149,7 @@ impl Session<'_> {
 impl Service {
     /// Whether the store has a change feed.
     #[must_use]
-    pub fn keeps_changes(&self) -> bool {
+    pub fn has_change_feed(&self) -> bool {
         !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)))
     }
 
@@ -161,16 +162,16 @@ impl Service {
     }
 
     /// Ends all waiting for changes: for a shutdown.
-    pub fn stop_listeners(&self) {
+    pub fn stop_watchers(&self) {
         self.stopping.cancel();
     }
 }
 
-impl Listener {
+impl Watcher {
     /// The place up to which changes were given.
     #[must_use]
-    pub const fn place(&self) -> &ChangesCursor {
-        &self.place
+    pub const fn cursor(&self) -> &ChangesCursor {
+        &self.cursor
     }
 
     /// The next page. Where there are no changes, or no memory for them, it waits for as long as this; then the page is empty, or refused.
@@ -183,46 +184,46 @@ impl Listener {
         let page = tokio::select! {
             biased;
             () = self.stopping.cancelled() => return Ok(None),
-            () = self.ended.cancelled() => return Ok(None),
-            page = self.page_after(&self.place, deadline) => page,
+            () = self.revocation.cancelled() => return Ok(None),
+            page = self.page_after(&self.cursor, deadline) => page,
         };
         let mut page = match page {
             Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
-                let begin =
+                let restart =
                     ChangesCursor { feed: self.store.changes_end()?, known: KnownKeys::None };
-                ChangesPage { is_reset: true, ..self.page_after(&begin, deadline).await? }
+                ChangesPage { is_reset: true, ..self.page_after(&restart, deadline).await? }
             }
             page => page?,
         };
-        page.has_news =
+        page.has_updates =
             !page.events.is_empty() || page.is_reset || (page.is_current && !self.is_current);
         self.is_current |= page.is_current;
-        self.place = page.next.clone();
+        self.cursor = page.next.clone();
         Ok(Some(page))
     }
 
     async fn page_after(
         &self,
-        place: &ChangesCursor,
+        cursor: &ChangesCursor,
         deadline: Instant,
     ) -> Result<ChangesPage, ServiceError> {
-        let mut page = ChangesPage::nothing(place.clone());
-        let is_listing = place.known != KnownKeys::All;
+        let mut page = ChangesPage::empty(cursor.clone());
+        let is_listing = cursor.known != KnownKeys::All;
         if is_listing {
             let after =
-                if let KnownKeys::UpTo(key) = &place.known { Some(key.clone()) } else { None };
+                if let KnownKeys::UpTo(key) = &cursor.known { Some(key.clone()) } else { None };
             let (limit, projection) = (self.query.limit, self.query.projection);
             let scan =
                 RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
-            let Held { value: entries, share } =
+            let Reserved { value: entries, reservation } =
                 read_page(&*self.store, &scan, Consistency::Linearizable).await?;
             page.events.extend(entries.entries.into_iter().map(ChangeEvent::Put));
             page.next.known = entries.next.map_or(KnownKeys::All, KnownKeys::UpTo);
-            page.reservations.push(share);
+            page.reservations.push(reservation);
         }
         let end = self.store.changes_end()?;
-        let Held { value: changes, share } = match self
-            .changes_after(place, if is_listing { Instant::now() } else { deadline })
+        let Reserved { value: changes, reservation } = match self
+            .changes_after(cursor, if is_listing { Instant::now() } else { deadline })
             .await
         {
             // The entries are an answer without them.
@@ -233,20 +234,20 @@ impl Listener {
             changes.events.into_iter().filter(|event| page.next.known.contain(event.key())),
         );
         page.next.feed = changes.next;
-        page.reservations.push(share);
-        let knows_all = page.next.known == KnownKeys::All && changes.next.record >= end.record;
-        page.is_current = knows_all && (is_listing || self.query.from_beginning);
+        page.reservations.push(reservation);
+        let is_caught_up = page.next.known == KnownKeys::All && changes.next.record >= end.record;
+        page.is_current = is_caught_up && (is_listing || self.query.from_beginning);
         Ok(page)
     }
 
     async fn changes_after(
         &self,
-        place: &ChangesCursor,
+        cursor: &ChangesCursor,
         deadline: Instant,
-    ) -> Result<Held<FeedPage>, ServiceError> {
+    ) -> Result<Reserved<FeedPage>, ServiceError> {
         let ChangesQuery { prefix, limit, projection, .. } = &self.query;
         let mut query = FeedQuery {
-            after: place.feed,
+            after: cursor.feed,
             prefix: prefix.clone(),
             limit: *limit,
             projection: *projection,
@@ -261,7 +262,7 @@ impl Listener {
                 .map_err(ServiceError::from)
             {
                 Err(error) if error.is_retryable() && !wait.is_zero() => {
-                    tokio::time::sleep(RETRY_PAUSE.min(wait)).await;
+                    tokio::time::sleep(RETRY_DELAY.min(wait)).await;
                     continue;
                 }
                 page => page?,

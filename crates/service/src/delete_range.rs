@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::Held;
+use kvstore_storage::Reserved;
 use kvstore_types::{
     Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch,
 };
 
-use crate::{Right, ServiceError, Session, read_range::read_page, service::Written};
+use crate::{Permission, ServiceError, Session, read_range::read_page, service::BatchWriteOutcome};
 
 /// What was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,9 +27,9 @@ impl Session<'_> {
         range: KeyRange,
         after: Option<Key>,
     ) -> Result<DeletedRange, ServiceError> {
-        self.caller.check_range(Right::Write, &range)?;
+        self.caller.check_range(Permission::Write, &range)?;
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
-        let Held { value: page, share: _share } =
+        let Reserved { value: page, reservation: _reservation } =
             read_page(&*self.store, &query, Consistency::Linearizable).await?;
         let items: Vec<_> = page
             .entries
@@ -38,10 +38,12 @@ impl Session<'_> {
             .collect();
         let deleted = match WriteBatch::new(items, None) {
             Ok(batch) => match self.write(&Arc::new(batch)).await? {
-                Written::Applied(applied) => {
+                BatchWriteOutcome::Applied(applied) => {
                     applied.items.iter().filter(|item| item.kind == Kind::Deleted).count()
                 }
-                Written::Unchanged | Written::ConditionFailed(_) | Written::Unfit(_) => 0,
+                BatchWriteOutcome::Unchanged
+                | BatchWriteOutcome::ConditionFailed(_)
+                | BatchWriteOutcome::PatchConflict(_) => 0,
             },
             // The page was empty.
             Err(_) => 0,

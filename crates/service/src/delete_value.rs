@@ -6,7 +6,7 @@ use kvstore_types::{
     Applied, Condition, Header, IdempotencyKey, Item, Key, Kind, Mutation, WriteBatch,
 };
 
-use crate::{Right, ServiceError, Session, service::Written};
+use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
 /// A delete.
 #[derive(Debug, Clone)]
@@ -20,13 +20,13 @@ pub struct DeleteValue {
 
 /// What became of a delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DeleteAnswer {
+pub enum DeleteOutcome {
     /// The key was there and is absent now.
     Deleted {
         /// Whether this is the answer to an earlier request again.
         replayed: bool,
     },
-    Absent {
+    NotFound {
         /// Whether this is the answer to an earlier request again.
         replayed: bool,
     },
@@ -39,22 +39,24 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The idempotency key does not fit, or the store failed.
-    pub async fn delete_value(&self, delete: DeleteValue) -> Result<DeleteAnswer, ServiceError> {
-        self.caller.check_key(Right::Write, &delete.key)?;
+    pub async fn delete_value(&self, delete: DeleteValue) -> Result<DeleteOutcome, ServiceError> {
+        self.caller.check_key(Permission::Write, &delete.key)?;
         let item =
             Item { key: delete.key, mutation: Mutation::Delete, condition: delete.condition };
         let batch = Arc::new(WriteBatch::one(item, delete.idempotency_key));
         Ok(match self.write(&batch).await? {
-            Written::Applied(Applied { items, replayed, .. })
+            BatchWriteOutcome::Applied(Applied { items, replayed, .. })
                 if items.iter().any(|item| item.kind == Kind::Deleted) =>
             {
-                DeleteAnswer::Deleted { replayed }
+                DeleteOutcome::Deleted { replayed }
             }
-            Written::Applied(Applied { replayed, .. }) => DeleteAnswer::Absent { replayed },
-            Written::Unchanged => DeleteAnswer::Absent { replayed: false },
-            Written::Unfit(_) => return Err(ServiceError::broken_outcome()),
-            Written::ConditionFailed(failed) => {
-                DeleteAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current))
+            BatchWriteOutcome::Applied(Applied { replayed, .. }) => {
+                DeleteOutcome::NotFound { replayed }
+            }
+            BatchWriteOutcome::Unchanged => DeleteOutcome::NotFound { replayed: false },
+            BatchWriteOutcome::PatchConflict(_) => return Err(ServiceError::unexpected_outcome()),
+            BatchWriteOutcome::ConditionFailed(failed) => {
+                DeleteOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current))
             }
         })
     }

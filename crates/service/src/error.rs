@@ -1,8 +1,8 @@
 //! Errors of the service tier.
 
-use kvstore_storage::{Reason, RefusalClass, StoreError};
+use kvstore_storage::{Reason, RejectionClass, StoreError};
 
-use crate::{PendingRefusal, Right};
+use crate::{PendingRejection, Permission};
 
 /// An operation was refused or failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -25,23 +25,23 @@ pub enum ServiceError {
     IdempotencyMismatch,
     /// The caller's rights have ended since the request began.
     #[error("the token was revoked, or has expired")]
-    RightsEnded,
+    TokenRevoked,
     /// The caller does not have the right, or not over these keys.
-    #[error("the right {} is missing{}{keys}", right.name(), if keys.is_empty() { "" } else { " for " })]
+    #[error("the right {} is missing{}{keys}", permission.name(), if keys.is_empty() { "" } else { " for " })]
     Forbidden {
-        right: Right,
+        permission: Permission,
         /// Which keys, and the prefixes that are allowed; empty where it is about none.
         keys: Box<str>,
     },
     /// The tokens can't be changed so.
     #[error("{0}")]
-    Tokens(&'static str),
+    TokenConflict(&'static str),
     /// The request is valid, and can't be served now; or the outcome of its write is unknown.
     #[error(transparent)]
-    Refused(PendingRefusal),
+    Rejected(PendingRejection),
     /// As many as can be are under way.
     #[error("too many backups are under way already; wait for the end of one, or end its client")]
-    BackupUnderWay,
+    TooManyBackups,
     /// Any other error of the store.
     #[error(transparent)]
     Store(StoreError),
@@ -50,8 +50,8 @@ pub enum ServiceError {
 impl From<StoreError> for ServiceError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Refused(refusal) | StoreError::Unknown(refusal) => {
-                Self::Refused(PendingRefusal(refusal))
+            StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {
+                Self::Rejected(PendingRejection(rejection))
             }
             error => Self::Store(error),
         }
@@ -68,19 +68,19 @@ impl ServiceError {
     /// Whether the same request may succeed later and repeating it is safe.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.0.is_retryable())
+        matches!(self, Self::Rejected(rejection) if rejection.0.is_retryable())
     }
 
     /// The reason, if the request was rejected.
     pub(crate) const fn reason(&self) -> Option<Reason> {
-        if let Self::Refused(refusal) = self { Some(refusal.0.reason) } else { None }
+        if let Self::Rejected(rejection) = self { Some(rejection.0.reason) } else { None }
     }
 
     /// Whether nothing was applied, and a part of the request may succeed by itself: a smaller one, or a delete on a full disk.
     #[must_use]
     pub fn may_succeed_in_parts(&self) -> bool {
-        matches!(self, Self::Refused(PendingRefusal(refusal)) if refusal.class != RefusalClass::OutcomeUnknown
-            && (refusal.class == RefusalClass::NoSpace || matches!(refusal.reason, Reason::MemoryFull | Reason::LeaderOutdated)))
+        matches!(self, Self::Rejected(PendingRejection(rejection)) if rejection.class != RejectionClass::OutcomeUnknown
+            && (rejection.class == RejectionClass::NoSpace || matches!(rejection.reason, Reason::MemoryFull | Reason::LeaderOutdated)))
     }
 
     /// Whether the values of a read are more than one snapshot holds.
@@ -90,7 +90,7 @@ impl ServiceError {
     }
 
     /// A store answered a write with an outcome that the write can't have.
-    pub(crate) fn broken_outcome() -> Self {
+    pub(crate) fn unexpected_outcome() -> Self {
         Reason::StoreFailed
             .outcome_unknown("the store answered with an outcome of another kind of write")
             .into()

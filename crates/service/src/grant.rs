@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Right;
+use crate::Permission;
 
 /// Rights over the keys with one of some prefixes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    pub rights: Vec<Right>,
+    pub rights: Vec<Permission>,
     /// The key prefixes; empty for all keys.
     #[serde(default)]
     pub prefixes: Vec<Box<str>>,
@@ -15,7 +15,7 @@ pub struct Grant {
 
 impl Grant {
     /// These rights over all keys.
-    pub(crate) fn unscoped(rights: &[Right]) -> Self {
+    pub(crate) fn unscoped(rights: &[Permission]) -> Self {
         Self { rights: rights.to_vec(), prefixes: Vec::new() }
     }
 }

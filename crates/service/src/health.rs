@@ -7,7 +7,7 @@ use kvstore_storage::{ArchiveHealth, Status, StoreState};
 use crate::{BackupHealth, OtherNodes, Service};
 
 /// How long the probe of the data tier may take before the node counts as unhealthy.
-const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a node says of itself.
 #[derive(Debug, Clone)]
@@ -27,7 +27,7 @@ impl Health {
     /// Whether the node can serve reads.
     #[must_use]
     pub fn can_serve(&self) -> bool {
-        self.probe.is_some() && self.status.state.reads()
+        self.probe.is_some() && self.status.state.serves_reads()
     }
 
     /// Whether the node takes every kind of write.
@@ -40,12 +40,12 @@ impl Health {
 impl Service {
     /// Asks the data tier how it is. Never waits longer than two seconds.
     pub async fn health(&self) -> Health {
-        let probe = tokio::time::timeout(PROBE_WAIT, self.store.probe()).await;
+        let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
         Health {
             status: self.store.status(),
             probe: probe.ok().and_then(Result::ok),
             others: self.others.clone(),
-            backup: self.backup_record.health(),
+            backup: self.backup_tracker.health(),
             archive: self.archive.as_ref().and_then(|archive| archive.health()),
         }
     }

@@ -1,13 +1,13 @@
 //! Limits of operations that take more than one call of the store.
 
 /// Clients that may follow the changes at one time, where nothing else was decided.
-pub(crate) const LISTENERS_MAX_DEFAULT: usize = 1_000;
+pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
 /// Requests for entries served at one time; more are refused at once, before their bodies are read.
 pub(crate) const REQUESTS_MAX_DEFAULT: usize = 4_096;
 /// Tokens of one store.
 pub(crate) const TOKENS_MAX: usize = 10_000;
 /// A page of folders ends after this long, with at least one line if the range has any.
-pub(crate) const FOLDERS_MS_MAX: u64 = 100;
+pub(crate) const DELIMITED_LISTING_MS_MAX: u64 = 100;
 /// Bytes of values that are read at one time for their previews, about.
 pub(crate) const PREVIEWS_READ_BYTES_MAX: u64 = 512 << 10;
 
@@ -20,7 +20,7 @@ pub(crate) const BACKUP_RETRY_SECONDS_MIN: u64 = 10;
 /// The longest such wait.
 pub(crate) const BACKUP_RETRY_SECONDS_MAX: u64 = 900;
 /// How often it is looked whether a scheduled backup is due: a timer stands still while the machine sleeps.
-pub(crate) const SCHEDULE_LOOK_SECONDS: u64 = 60;
+pub(crate) const SCHEDULE_POLL_SECONDS: u64 = 60;
 /// How long a client may take to read one piece of a backup before it can lose its turn to another one.
 pub(crate) const BACKUP_STALL_MS: u64 = 10_000;
 

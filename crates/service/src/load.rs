@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 use metrics::{Gauge, Unit, describe_gauge, gauge};
 
 /// Sessions under way. The counters are signed: one session may be paused twice.
-pub(crate) struct Load {
+pub(crate) struct NodeLoad {
     /// Those that count against `Limits::requests_max`.
     pub(crate) working: AtomicIsize,
     /// Those that are never shed, or wait for their clients.
     pub(crate) exempt: AtomicIsize,
     requests: Gauge,
     bytes: Gauge,
-    listeners: Gauge,
+    watchers: Gauge,
 }
 
-impl Load {
+impl NodeLoad {
     pub(crate) fn new() -> Self {
         describe_gauge!("kvstore_requests_in_flight", "Requests in progress.");
         describe_gauge!(
@@ -29,16 +29,16 @@ impl Load {
             exempt: AtomicIsize::new(0),
             requests: gauge!("kvstore_requests_in_flight"),
             bytes: gauge!("kvstore_in_flight_bytes"),
-            listeners: gauge!("kvstore_listeners"),
+            watchers: gauge!("kvstore_listeners"),
         }
     }
 
     /// Sets the gauges. That is done for a scrape, so that requests do not pay for it.
-    pub(crate) fn publish(&self, bytes: u64, listeners: usize) {
+    pub(crate) fn publish(&self, bytes: u64, watchers: usize) {
         self.requests.set(
             (self.working.load(Ordering::Relaxed) + self.exempt.load(Ordering::Relaxed)) as f64,
         );
         self.bytes.set(bytes as f64);
-        self.listeners.set(listeners as f64);
+        self.watchers.set(watchers as f64);
     }
 }

@@ -8,14 +8,15 @@ use tokio::{sync::MutexGuard, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, NewToken, Right, Service, ServiceError, Session, TokenRecord,
-    access_document::AccessDocument, limits::TOKENS_MAX, service::Written, tokens::KNOWN_FOR,
+    Caller, NewToken, Permission, Service, ServiceError, Session, TokenRecord,
+    access_document::AccessDocument, limits::TOKENS_MAX, service::BatchWriteOutcome,
+    tokens::CACHE_TTL,
 };
 
 /// From one look at the document to the next.
-const LOOK_INTERVAL: Duration = Duration::from_millis(1_500);
+const RELOAD_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The same at a node that is not ready until a look succeeds.
-const STARTUP_LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const STARTUP_RELOAD_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a request waits for others that list or change tokens.
 const ADMINISTRATION_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How often a change is tried that others come before.
@@ -33,7 +34,7 @@ impl Session<'_> {
     /// # Errors
     /// The caller may not know them, or the store failed.
     pub async fn tokens(&self) -> Result<Vec<TokenRecord>, ServiceError> {
-        self.caller.check(Right::Admin)?;
+        self.caller.check(Permission::Admin)?;
         let _administration = self.lock_administration().await?;
         Ok(self.read_document(Consistency::Linearizable).await?.0.tokens)
     }
@@ -46,15 +47,15 @@ impl Session<'_> {
         &self,
         token: NewToken,
     ) -> Result<(TokenRecord, String), ServiceError> {
-        self.caller.check(Right::Admin)?;
-        if !self.known_tokens().has_own() {
-            return Err(ServiceError::Tokens(
+        self.caller.check(Permission::Admin)?;
+        if !self.token_cache().has_root() {
+            return Err(ServiceError::TokenConflict(
                 "start the server with KVSTORE_TOKEN first: without it everybody has all rights",
             ));
         }
         let mut secret = [0; 32];
         getrandom::fill(&mut secret)
-            .map_err(|_| ServiceError::Tokens("the system has no random numbers"))?;
+            .map_err(|_| ServiceError::TokenConflict("the system has no random numbers"))?;
         let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
         let record = TokenRecord::new(
             token,
@@ -62,14 +63,14 @@ impl Session<'_> {
             blake3::hash(secret.as_bytes()).to_hex().to_string(),
         );
         self.change_document(|document| {
-            document.tokens.retain(|known| known.is_valid_at(self.now()));
-            if document.tokens.iter().any(|known| known.name == record.name) {
-                return Err(ServiceError::Tokens(
+            document.tokens.retain(|existing| existing.is_valid_at(self.now()));
+            if document.tokens.iter().any(|existing| existing.name == record.name) {
+                return Err(ServiceError::TokenConflict(
                     "there is a token with this name; revoke it first, or choose another",
                 ));
             }
             if document.tokens.len() >= TOKENS_MAX {
-                return Err(ServiceError::Tokens(
+                return Err(ServiceError::TokenConflict(
                     "there are as many tokens as can be; revoke some",
                 ));
             }
@@ -87,19 +88,19 @@ impl Session<'_> {
     /// # Errors
     /// The caller may not, or the store failed.
     pub async fn revoke_token(&self, name: &str) -> Result<bool, ServiceError> {
-        self.caller.check(Right::Admin)?;
-        let mut was_there = false;
+        self.caller.check(Permission::Admin)?;
+        let mut existed = false;
         self.change_document(|document| {
             let before = document.tokens.len();
             document.tokens.retain(|token| token.name != name);
-            was_there = document.tokens.len() < before;
+            existed = document.tokens.len() < before;
             Ok(())
         })
         .await?;
-        if was_there {
+        if existed {
             tracing::info!(by = self.caller.name(), token = name, "a token was revoked");
         }
-        Ok(was_there)
+        Ok(existed)
     }
 
     async fn change_document(
@@ -117,9 +118,11 @@ impl Session<'_> {
             let mutation = Mutation::put(document.to_bytes().into(), Expiry::default());
             let item =
                 Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
-            let _turn = self.known_tokens().turn.lock().await;
-            if let Written::Applied(_) = self.write(&Arc::new(WriteBatch::one(item, None))).await? {
-                self.known_tokens().learn(&document, self.now());
+            let _guard = self.token_cache().update_lock.lock().await;
+            if let BatchWriteOutcome::Applied(_) =
+                self.write(&Arc::new(WriteBatch::one(item, None))).await?
+            {
+                self.token_cache().update(&document, self.now());
                 return Ok(());
             }
         }
@@ -130,13 +133,13 @@ impl Session<'_> {
 impl Service {
     /// While the tokens can't be read: a caller for the metrics alone, if this token had that right when they last could.
     #[must_use]
-    pub fn scraper(&self, token: &[u8]) -> Option<Arc<Caller>> {
-        self.known_tokens().scraper(token, self.now())
+    pub fn metrics_caller(&self, token: &[u8]) -> Option<Arc<Caller>> {
+        self.token_cache().metrics_caller(token, self.now())
     }
 
     async fn lock_administration(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
         let locked =
-            timeout(ADMINISTRATION_WAIT_MAX, self.known_tokens().administration.lock()).await;
+            timeout(ADMINISTRATION_WAIT_MAX, self.token_cache().administration.lock()).await;
         locked.map_err(|_| Reason::TooManyRequests.into())
     }
 
@@ -154,35 +157,37 @@ impl Service {
                 reason,
                 "the tokens of the store can't be read: this node takes KVSTORE_TOKEN alone"
             );
-            ServiceError::Tokens("the tokens of the store can't be read; see the server's log")
+            ServiceError::TokenConflict(
+                "the tokens of the store can't be read; see the server's log",
+            )
         })?;
         Ok((document, Condition::Revision(entry.header.revision)))
     }
 
     /// Reads the tokens, or takes note that they can't be read. Tokens from a stale read are good for the metrics alone.
-    pub async fn learn_tokens(&self, consistency: Consistency) {
-        let _turn = self.known_tokens().turn.lock().await;
-        match timeout(KNOWN_FOR - LOOK_INTERVAL, self.read_document(consistency)).await {
+    pub async fn reload_tokens(&self, consistency: Consistency) {
+        let _guard = self.token_cache().update_lock.lock().await;
+        match timeout(CACHE_TTL - RELOAD_INTERVAL, self.read_document(consistency)).await {
             Ok(Ok((document, _))) if consistency == Consistency::Stale => {
-                self.known_tokens().learn_stale(&document, self.now())
+                self.token_cache().update_from_stale(&document, self.now())
             }
-            Ok(Ok((document, _))) => self.known_tokens().learn(&document, self.now()),
-            _ => self.known_tokens().lose_sight(),
+            Ok(Ok((document, _))) => self.token_cache().update(&document, self.now()),
+            _ => self.token_cache().record_read_failure(),
         }
     }
 
     /// Keeps what this node knows of the tokens up to date.
-    pub async fn keep_tokens(self, stop: CancellationToken) {
+    pub async fn run_token_reloader(self, stop: CancellationToken) {
         loop {
-            self.learn_tokens(Consistency::Linearizable).await;
+            self.reload_tokens(Consistency::Linearizable).await;
             // A node of a cluster may have applied more of its log since the start, or since it was cut off.
-            if self.store.capabilities().store_wide_order && !self.known_tokens().is_current() {
-                self.learn_tokens(Consistency::Stale).await;
+            if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
+                self.reload_tokens(Consistency::Stale).await;
             }
-            let interval = if self.known_tokens().is_unconfirmed() {
-                STARTUP_LOOK_INTERVAL
+            let interval = if self.token_cache().is_unconfirmed() {
+                STARTUP_RELOAD_INTERVAL
             } else {
-                LOOK_INTERVAL
+                RELOAD_INTERVAL
             };
             tokio::select! {
                 () = stop.cancelled() => return,

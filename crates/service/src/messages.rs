@@ -50,7 +50,7 @@ impl Channel {
             .filter(move |entry| {
                 is_reserved(entry.key.as_str()) || !silent.contains(&entry.header.revision)
             })
-            .filter_map(|entry| Some((Self::of_key(&entry.key)?, entry)))
+            .filter_map(|entry| Some((Self::from_key(&entry.key)?, entry)))
     }
 
     /// The channel's name.
@@ -70,7 +70,7 @@ impl Channel {
     }
 
     /// The channel that a write to this key can publish to.
-    pub(crate) fn of_key(key: &Key) -> Option<Self> {
+    pub(crate) fn from_key(key: &Key) -> Option<Self> {
         let (name, _) = key.as_str().strip_prefix(PREFIX)?.rsplit_once(':')?;
         Key::new(&format!("{PREFIX}{name}:")).ok().map(Self)
     }
@@ -88,7 +88,7 @@ pub(crate) fn is_reserved(key: &str) -> bool {
 
 /// The key of the silence marker, if a write to `key` would otherwise publish.
 pub(crate) fn silence_marker_for(key: &Key) -> Option<Key> {
-    Channel::of_key(key).and_then(|_| Key::new(SILENCE_MARKER).ok())
+    Channel::from_key(key).and_then(|_| Key::new(SILENCE_MARKER).ok())
 }
 
 /// The TTL of reserved entries.
@@ -103,7 +103,7 @@ pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<Change
     | ChangeEvent::Deleted { key, .. }
     | ChangeEvent::Expired { key, .. }) = &mut event;
     if is_reserved(key.as_str()) {
-        Channel::of_key(key).filter(|channel| {
+        Channel::from_key(key).filter(|channel| {
             prefix.starts_with(PREFIX) && channel.0.as_str().starts_with(prefix)
         })?;
         *key = Key::new(key.as_str().strip_suffix(RESERVED_SUFFIX)?).ok()?;

@@ -15,45 +15,45 @@ use kvstore_storage::StoreState;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeState {
     /// It was not asked yet.
-    NotAsked,
+    NotProbed,
     /// It did not answer in time, or can't be reached.
-    Silent,
+    Unresponsive,
     /// Something answers there, but not as a node does.
     Foreign,
     /// What it said of its store.
-    Told(StoreState),
+    Reported(StoreState),
 }
 
 impl NodeState {
     const ALL: [Self; 11] = [
-        Self::NotAsked,
-        Self::Silent,
+        Self::NotProbed,
+        Self::Unresponsive,
         Self::Foreign,
-        Self::Told(StoreState::Ready),
-        Self::Told(StoreState::DiskFull),
-        Self::Told(StoreState::Stalled),
-        Self::Told(StoreState::Damaged),
-        Self::Told(StoreState::ReadOnly),
-        Self::Told(StoreState::Unreachable),
-        Self::Told(StoreState::Stopping),
-        Self::Told(StoreState::Failed),
+        Self::Reported(StoreState::Ready),
+        Self::Reported(StoreState::DiskFull),
+        Self::Reported(StoreState::Stalled),
+        Self::Reported(StoreState::Corrupt),
+        Self::Reported(StoreState::ReadOnly),
+        Self::Reported(StoreState::Unreachable),
+        Self::Reported(StoreState::Stopping),
+        Self::Reported(StoreState::Failed),
     ];
 
     /// The state's name in answers and logs.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::NotAsked => "not_asked",
-            Self::Silent => "silent",
+            Self::NotProbed => "not_asked",
+            Self::Unresponsive => "silent",
             Self::Foreign => "foreign",
-            Self::Told(state) => state.as_str(),
+            Self::Reported(state) => state.as_str(),
         }
     }
 
     /// Whether the node can serve.
     #[must_use]
-    pub const fn serves(self) -> bool {
-        matches!(self, Self::Told(state) if state.reads())
+    pub const fn can_serve(self) -> bool {
+        matches!(self, Self::Reported(state) if state.serves_reads())
     }
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for NodeState {
 }
 
 #[derive(Debug)]
-struct Other {
+struct OtherNode {
     url: String,
     /// A place in `NodeState::ALL`.
     state: AtomicU8,
@@ -72,20 +72,21 @@ struct Other {
 
 /// The other nodes. Cheap to clone; clones share what is noted.
 #[derive(Debug, Clone, Default)]
-pub struct OtherNodes(Arc<[Other]>);
+pub struct OtherNodes(Arc<[OtherNode]>);
 
 impl OtherNodes {
     /// These nodes, by their URLs. None was asked yet.
     #[must_use]
     pub fn new(urls: impl IntoIterator<Item = String>) -> Self {
-        Self(urls.into_iter().map(|url| Other { url, state: AtomicU8::new(0) }).collect())
+        Self(urls.into_iter().map(|url| OtherNode { url, state: AtomicU8::new(0) }).collect())
     }
 
     /// Notes how the node at this place is, and gives how it was before.
-    pub fn note(&self, at: usize, state: NodeState) -> NodeState {
-        let Some(other) = self.0.get(at) else { return NodeState::NotAsked };
-        let place = NodeState::ALL.iter().position(|known| *known == state).unwrap_or_default();
-        state_at(other.state.swap(u8::try_from(place).unwrap_or_default(), Ordering::Relaxed))
+    pub fn record(&self, index: usize, state: NodeState) -> NodeState {
+        let Some(other) = self.0.get(index) else { return NodeState::NotProbed };
+        let state_index =
+            NodeState::ALL.iter().position(|known| *known == state).unwrap_or_default();
+        state_at(other.state.swap(u8::try_from(state_index).unwrap_or_default(), Ordering::Relaxed))
     }
 
     /// Each node's URL and how it was when it was last asked, in the order that they were given.
@@ -94,8 +95,8 @@ impl OtherNodes {
     }
 }
 
-fn state_at(place: u8) -> NodeState {
-    NodeState::ALL.get(usize::from(place)).copied().unwrap_or(NodeState::NotAsked)
+fn state_at(state_index: u8) -> NodeState {
+    NodeState::ALL.get(usize::from(state_index)).copied().unwrap_or(NodeState::NotProbed)
 }
 
 #[cfg(test)]
@@ -103,20 +104,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_noted_last_is_told() {
+    fn last_recorded_state_is_returned() {
         let nodes = OtherNodes::new(["a".to_owned(), "b".to_owned()]);
-        let noted = nodes.clone();
+        let recorder = nodes.clone();
         assert_eq!(
             nodes.states().collect::<Vec<_>>(),
-            [("a", NodeState::NotAsked), ("b", NodeState::NotAsked)]
+            [("a", NodeState::NotProbed), ("b", NodeState::NotProbed)]
         );
-        let mut before = NodeState::NotAsked;
+        let mut before = NodeState::NotProbed;
         for state in NodeState::ALL {
-            assert_eq!(noted.note(1, state), before);
+            assert_eq!(recorder.record(1, state), before);
             assert_eq!(nodes.states().last(), Some(("b", state)));
             before = state;
         }
-        assert_eq!(nodes.states().next(), Some(("a", NodeState::NotAsked)));
-        assert_eq!(noted.note(2, NodeState::Silent), NodeState::NotAsked, "there is no third node");
+        assert_eq!(nodes.states().next(), Some(("a", NodeState::NotProbed)));
+        assert_eq!(
+            recorder.record(2, NodeState::Unresponsive),
+            NodeState::NotProbed,
+            "there is no third node"
+        );
     }
 }

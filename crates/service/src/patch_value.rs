@@ -7,7 +7,7 @@ use kvstore_types::{
     RequestHash, Unfit, UnfitItem, WriteBatch,
 };
 
-use crate::{Right, ServiceError, Session, service::Written};
+use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
 /// A patch of a key.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ pub struct PatchValue {
 
 /// What became of a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PatchAnswer {
+pub enum PatchOutcome {
     Stored {
         /// The entry as it is now. A repeat has no value, but that of an increment.
         entry: Entry,
@@ -35,9 +35,9 @@ pub enum PatchAnswer {
         replayed: bool,
     },
     /// The key is absent, and there is nothing to change.
-    Absent,
+    NotFound,
     /// The value is not one that the patch fits.
-    Unfit(Unfit),
+    PatchConflict(Unfit),
     /// The condition did not hold; the entry as it is, if the key is there.
     ConditionFailed(Option<Header>),
 }
@@ -47,13 +47,13 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The new value is over the limit, the idempotency key does not fit, or the store failed.
-    pub async fn patch_value(&self, patch: PatchValue) -> Result<PatchAnswer, ServiceError> {
+    pub async fn patch_value(&self, patch: PatchValue) -> Result<PatchOutcome, ServiceError> {
         let PatchValue { key, edit, expiry, condition, idempotency } = patch;
-        self.caller.check_key(Right::Write, &key)?;
+        self.caller.check_key(Permission::Write, &key)?;
         self.check_channel(&key)?;
         if edit.increment().is_some() {
             // Its answer is what was stored.
-            self.caller.check_key(Right::Read, &key)?;
+            self.caller.check_key(Permission::Read, &key)?;
         }
         let mutation =
             Mutation::Patch(Patch { edit, expiry, value_bytes_max: self.limits().value_bytes_max });
@@ -63,36 +63,36 @@ impl Session<'_> {
             batch = batch.for_request(hash);
         }
         match self.write(&Arc::new(batch)).await? {
-            Written::Applied(mut applied) => {
+            BatchWriteOutcome::Applied(mut applied) => {
                 let stored = applied
                     .items
                     .first()
                     .and_then(|item| item.header.map(|header| (item.kind, header)));
-                let (kind, header) = stored.ok_or_else(ServiceError::broken_outcome)?;
-                let entry = self.shown(Entry::with_optional_value(
+                let (kind, header) = stored.ok_or_else(ServiceError::unexpected_outcome)?;
+                let entry = self.redact(Entry::with_optional_value(
                     key,
                     header,
                     applied.values.pop().map(|(_, value)| value),
                 ));
-                Ok(PatchAnswer::Stored {
+                Ok(PatchOutcome::Stored {
                     entry,
                     created: kind == Kind::Created,
                     replayed: applied.replayed,
                 })
             }
-            Written::ConditionFailed(failed) => {
-                Ok(PatchAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current)))
+            BatchWriteOutcome::ConditionFailed(failed) => {
+                Ok(PatchOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current)))
             }
-            Written::Unfit(unfit) => {
-                match unfit.first().ok_or_else(ServiceError::broken_outcome)? {
-                    UnfitItem { reason: Unfit::Absent, .. } => Ok(PatchAnswer::Absent),
+            BatchWriteOutcome::PatchConflict(conflicts) => {
+                match conflicts.first().ok_or_else(ServiceError::unexpected_outcome)? {
+                    UnfitItem { reason: Unfit::Absent, .. } => Ok(PatchOutcome::NotFound),
                     UnfitItem { reason: Unfit::TooLarge { bytes }, .. } => {
-                        self.check_value(*bytes, None).and(Err(ServiceError::broken_outcome()))
+                        self.check_value(*bytes, None).and(Err(ServiceError::unexpected_outcome()))
                     }
-                    UnfitItem { reason, .. } => Ok(PatchAnswer::Unfit(*reason)),
+                    UnfitItem { reason, .. } => Ok(PatchOutcome::PatchConflict(*reason)),
                 }
             }
-            Written::Unchanged => Err(ServiceError::broken_outcome()),
+            BatchWriteOutcome::Unchanged => Err(ServiceError::unexpected_outcome()),
         }
     }
 }

@@ -6,7 +6,7 @@ use kvstore_types::{
     Condition, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Value, WriteBatch,
 };
 
-use crate::{Right, ServiceError, Session, service::Written};
+use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
 /// A put.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub struct PutValue {
 
 /// What became of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PutAnswer {
+pub enum PutOutcome {
     Stored {
         /// The entry as it is now.
         entry: Entry,
@@ -40,31 +40,33 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The value is over the limit, the idempotency key does not fit, or the store failed.
-    pub async fn put_value(&self, put: PutValue) -> Result<PutAnswer, ServiceError> {
-        self.caller.check_key(Right::Write, &put.key)?;
+    pub async fn put_value(&self, put: PutValue) -> Result<PutOutcome, ServiceError> {
+        self.caller.check_key(Permission::Write, &put.key)?;
         self.check_channel(&put.key)?;
         self.check_value(put.value.len(), None)?;
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));
         match self.write(&batch).await? {
-            Written::Applied(applied) => {
+            BatchWriteOutcome::Applied(applied) => {
                 let stored = applied
                     .items
                     .first()
                     .and_then(|item| item.header.map(|header| (item.kind, header)));
-                let (kind, header) = stored.ok_or_else(ServiceError::broken_outcome)?;
-                let entry = self.shown(Entry::new(put.key, header, put.value));
-                Ok(PutAnswer::Stored {
+                let (kind, header) = stored.ok_or_else(ServiceError::unexpected_outcome)?;
+                let entry = self.redact(Entry::new(put.key, header, put.value));
+                Ok(PutOutcome::Stored {
                     entry,
                     created: kind == Kind::Created,
                     replayed: applied.replayed,
                 })
             }
-            Written::ConditionFailed(failed) => {
-                Ok(PutAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current)))
+            BatchWriteOutcome::ConditionFailed(failed) => {
+                Ok(PutOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current)))
             }
-            Written::Unchanged | Written::Unfit(_) => Err(ServiceError::broken_outcome()),
+            BatchWriteOutcome::Unchanged | BatchWriteOutcome::PatchConflict(_) => {
+                Err(ServiceError::unexpected_outcome())
+            }
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Read the values of a pipeline's keys, without copies where the entry cache has them.
 
-use kvstore_storage::ShowValue;
+use kvstore_storage::ValueVisitor;
 use kvstore_types::{Consistency, Key, limits::READ_KEYS_MAX};
 
-use crate::{Right, ServiceError, Session};
+use crate::{Permission, ServiceError, Session};
 
 impl Session<'_> {
     /// Shows the values of keys in their order, until `show` says `false`. It may end early, after one key at least.
@@ -14,24 +14,24 @@ impl Session<'_> {
         &self,
         keys: &[&str],
         consistency: Consistency,
-        show: &mut ShowValue<'_>,
+        visit: &mut ValueVisitor<'_>,
     ) -> Result<(), ServiceError> {
         let permitted = keys
             .iter()
             .take(READ_KEYS_MAX)
-            .take_while(|key| !key.is_empty() && self.caller.may_read_text(key))
+            .take_while(|key| !key.is_empty() && self.caller.may_read_str(key))
             .count();
         if permitted == 0 {
             keys.iter()
                 .take(1)
                 .filter_map(|key| Key::new(key).ok())
-                .try_for_each(|key| self.caller.check_key(Right::Read, &key))?;
-            show(None);
+                .try_for_each(|key| self.caller.check_key(Permission::Read, &key))?;
+            visit(None);
             return Ok(());
         }
         Ok(self
             .store
-            .read_each(keys.get(..permitted).unwrap_or_default(), consistency, show)
+            .read_each(keys.get(..permitted).unwrap_or_default(), consistency, visit)
             .await?)
     }
 }

@@ -1,13 +1,13 @@
 //! Read many keys at once.
 
-use kvstore_storage::{Held, Reservation};
+use kvstore_storage::{Reservation, Reserved};
 use kvstore_types::{Consistency, Entry, Key, Revision, limits::READ_KEYS_MAX};
 
-use crate::{Right, ServiceError, Session};
+use crate::{Permission, ServiceError, Session};
 
 /// Entries in the order of the keys.
 #[derive(Debug)]
-pub struct ManyAnswer {
+pub struct ReadManyResult {
     /// An entry or its absence for each key.
     pub entries: Vec<Option<Entry>>,
     /// For a stale read: all changes up to this revision are in the answer. Some stores can't tell.
@@ -25,14 +25,14 @@ impl Session<'_> {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<ManyAnswer, ServiceError> {
+    ) -> Result<ReadManyResult, ServiceError> {
         if keys.len() > READ_KEYS_MAX {
             return Err(ServiceError::TooManyKeys { keys: keys.len() });
         }
-        keys.iter().try_for_each(|key| self.caller.check_key(Right::Read, key))?;
+        keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))?;
         let applied = self.applied(consistency);
-        let Held { value: entries, share: reservation } =
+        let Reserved { value: entries, reservation } =
             self.store.read_many(keys, consistency).await?;
-        Ok(ManyAnswer { entries, applied, reservation })
+        Ok(ReadManyResult { entries, applied, reservation })
     }
 }

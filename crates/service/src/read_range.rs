@@ -1,13 +1,13 @@
 //! Read a page of a key range.
 
-use kvstore_storage::{Held, Reservation, Store, StoreError};
+use kvstore_storage::{Reservation, Reserved, Store, StoreError};
 use kvstore_types::{Consistency, Page, RangeQuery, limits::PAGE_ENTRIES_MAX};
 
-use crate::{Right, ServiceError, Session, messages};
+use crate::{Permission, ServiceError, Session, messages};
 
 /// A page.
 #[derive(Debug)]
-pub struct RangeAnswer {
+pub struct ReadRangeResult {
     /// The page; its `applied` is what a stale answer reports.
     pub page: Page,
     /// The page's share of the budget; to be kept until it is sent.
@@ -23,11 +23,11 @@ impl Session<'_> {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<RangeAnswer, ServiceError> {
-        self.caller.check_range(Right::Read, &scan.range)?;
-        let Held { value: page, share: reservation } =
+    ) -> Result<ReadRangeResult, ServiceError> {
+        self.caller.check_range(Permission::Read, &scan.range)?;
+        let Reserved { value: page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
-        Ok(RangeAnswer { page, reservation })
+        Ok(ReadRangeResult { page, reservation })
     }
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn read_page(
     store: &dyn Store,
     query: &RangeQuery,
     consistency: Consistency,
-) -> Result<Held<Page>, StoreError> {
+) -> Result<Reserved<Page>, StoreError> {
     let remove_messages = |page: &mut Page| {
         let before = page.entries.len();
         page.entries.retain(|entry| !messages::is_reserved(entry.key.as_str()));

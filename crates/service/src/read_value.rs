@@ -2,11 +2,11 @@
 
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision};
 
-use crate::{Right, ServiceError, Session};
+use crate::{Permission, ServiceError, Session};
 
 /// An entry, or its absence.
 #[derive(Debug)]
-pub struct ReadAnswer {
+pub struct ReadValueResult {
     /// The entry, if the key is there. Its value holds its share of the budget.
     pub entry: Option<Entry>,
     /// For a stale read: all changes up to this revision are in the answer. Some stores can't tell.
@@ -23,10 +23,10 @@ impl Session<'_> {
         key: &Key,
         projection: Projection,
         consistency: Consistency,
-    ) -> Result<ReadAnswer, ServiceError> {
-        self.caller.check_key(Right::Read, key)?;
+    ) -> Result<ReadValueResult, ServiceError> {
+        self.caller.check_key(Permission::Read, key)?;
         let applied = self.applied(consistency);
         let entry = self.store.read(key, projection, consistency).await?;
-        Ok(ReadAnswer { entry, applied })
+        Ok(ReadValueResult { entry, applied })
     }
 }

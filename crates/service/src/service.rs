@@ -14,12 +14,12 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    OtherNodes, ServiceError, Tokens,
-    backup_record::BackupRecord,
-    backup_turns::Turns,
-    limits::{LISTENERS_MAX_DEFAULT, REQUESTS_MAX_DEFAULT},
-    load::Load,
-    refusals,
+    OtherNodes, ServiceError, TokenCache,
+    backup_limiter::BackupLimiter,
+    backup_tracker::BackupTracker,
+    limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
+    load::NodeLoad,
+    rejections,
     uploads::Uploads,
 };
 
@@ -31,7 +31,7 @@ pub struct Limits {
     /// Bytes of a request body, at most.
     pub body_bytes_max: usize,
     /// Clients that may follow the changes at one time. Each keeps a connection.
-    pub listeners_max: usize,
+    pub watchers_max: usize,
     /// Requests for entries that are served at one time.
     pub requests_max: usize,
 }
@@ -41,7 +41,7 @@ impl Default for Limits {
         Self {
             value_bytes_max: limits::VALUE_BYTES_MAX_DEFAULT,
             body_bytes_max: limits::BODY_BYTES_MAX_DEFAULT,
-            listeners_max: LISTENERS_MAX_DEFAULT,
+            watchers_max: WATCHERS_MAX_DEFAULT,
             requests_max: REQUESTS_MAX_DEFAULT,
         }
     }
@@ -53,15 +53,15 @@ pub struct Service {
     pub(crate) store: Arc<dyn Store>,
     limits: Limits,
     budget: Budget,
-    pub(crate) load: Arc<Load>,
+    pub(crate) load: Arc<NodeLoad>,
     pub(crate) uploads: Arc<Uploads>,
-    tokens: Arc<Tokens>,
+    tokens: Arc<TokenCache>,
     clock: Arc<dyn Clock>,
-    pub(crate) backups: Arc<Turns>,
-    pub(crate) backup_record: BackupRecord,
+    pub(crate) backups: Arc<BackupLimiter>,
+    pub(crate) backup_tracker: BackupTracker,
     pub(crate) archive: Option<Arc<dyn ArchiveControl>>,
     pub(crate) others: OtherNodes,
-    pub(crate) listeners: Arc<Semaphore>,
+    pub(crate) watcher_permits: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -69,27 +69,27 @@ impl Service {
     /// The operations over this store, within this byte budget. Metrics go to the recorder that is installed by now.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: Limits) -> Self {
-        refusals::register_metrics();
+        rejections::register_metrics();
         Self {
             store,
             limits,
             tokens: Arc::default(),
             clock: Arc::new(SystemClock::default()),
             budget,
-            load: Arc::new(Load::new()),
+            load: Arc::new(NodeLoad::new()),
             uploads: Arc::default(),
             backups: Arc::default(),
-            backup_record: BackupRecord::default(),
+            backup_tracker: BackupTracker::default(),
             archive: None,
             others: OtherNodes::default(),
-            listeners: Arc::new(Semaphore::new(limits.listeners_max)),
+            watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
             stopping: CancellationToken::new(),
         }
     }
 
     /// The same, with other nodes that health tells of.
     #[must_use]
-    pub fn beside(self, others: OtherNodes) -> Self {
+    pub fn with_other_nodes(self, others: OtherNodes) -> Self {
         Self { others, ..self }
     }
 
@@ -112,7 +112,7 @@ impl Service {
 
     /// The time that entries expire by. Where a database keeps it, this node's clock stands in for the database's.
     #[must_use]
-    pub fn store_time(&self) -> Timestamp {
+    pub fn store_clock(&self) -> Timestamp {
         self.store.time().unwrap_or_else(|| self.now())
     }
 
@@ -139,7 +139,7 @@ impl Service {
 
     /// The tokens that are good at this node.
     #[must_use]
-    pub fn known_tokens(&self) -> &Tokens {
+    pub fn token_cache(&self) -> &TokenCache {
         &self.tokens
     }
 
@@ -147,19 +147,19 @@ impl Service {
     pub fn publish_load(&self) {
         self.load.publish(
             self.budget.used(),
-            self.limits.listeners_max - self.listeners.available_permits(),
+            self.limits.watchers_max - self.watcher_permits.available_permits(),
         );
     }
 
     /// For a stale read: the revision up to which it shows all changes, where the store can tell one.
     pub(crate) fn applied(&self, consistency: Consistency) -> Option<Revision> {
-        (consistency == Consistency::Stale && self.tells_applied())
+        (consistency == Consistency::Stale && self.reports_applied_revision())
             .then(|| self.store.applied_revision())
     }
 
     /// Whether a stale read has a revision up to which it shows all changes.
     #[must_use]
-    pub fn tells_applied(&self) -> bool {
+    pub fn reports_applied_revision(&self) -> bool {
         self.store.capabilities().store_wide_order
     }
 
@@ -202,20 +202,23 @@ impl Service {
     }
 
     /// Hands a batch to the store and sorts what can come back.
-    pub(crate) async fn write(&self, batch: &Arc<WriteBatch>) -> Result<Written, ServiceError> {
+    pub(crate) async fn write(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
         match self.store.write(Arc::clone(batch)).await? {
-            Outcome::Applied(applied) => Ok(Written::Applied(applied)),
-            Outcome::Unchanged => Ok(Written::Unchanged),
-            Outcome::ConditionFailed(failed) => Ok(Written::ConditionFailed(failed)),
-            Outcome::Unfit(unfit) => Ok(Written::Unfit(unfit)),
+            Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
+            Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),
+            Outcome::ConditionFailed(failed) => Ok(BatchWriteOutcome::ConditionFailed(failed)),
+            Outcome::Unfit(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),
             Outcome::IdempotencyMismatch => Err(ServiceError::IdempotencyMismatch),
         }
     }
 }
 
-pub(crate) enum Written {
+pub(crate) enum BatchWriteOutcome {
     Applied(kvstore_types::Applied),
     Unchanged,
     ConditionFailed(Vec<FailedCondition>),
-    Unfit(Vec<UnfitItem>),
+    PatchConflict(Vec<UnfitItem>),
 }

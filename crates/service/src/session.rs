@@ -9,7 +9,7 @@ use std::{
 use kvstore_storage::{Reason, Reservation};
 use kvstore_types::{Entry, Key};
 
-use crate::{Caller, Channel, Right, Service, ServiceError, Upload};
+use crate::{Caller, Channel, Permission, Service, ServiceError, Upload};
 
 /// What a request asks of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Service {
         caller: &'a Caller,
         demand: Demand,
     ) -> Result<Session<'a>, ServiceError> {
-        self.enter_run(caller, 1, demand).map(|(session, _)| session)
+        self.enter_group(caller, 1, demand).map(|(session, _)| session)
     }
 
     /// Admits a run of pipelined commands as one request; each command counts for the token's rate. Returns how many were admitted:
@@ -70,14 +70,14 @@ impl Service {
     ///
     /// # Errors
     /// As for [`Self::enter`].
-    pub fn enter_run<'a>(
+    pub fn enter_group<'a>(
         &'a self,
         caller: &'a Caller,
         commands: usize,
         demand: Demand,
     ) -> Result<(Session<'a>, usize), ServiceError> {
-        if caller.has_ended() {
-            return Err(ServiceError::RightsEnded);
+        if caller.is_revoked() {
+            return Err(ServiceError::TokenRevoked);
         }
         let (counter, requests_max, bytes) = match demand {
             Demand::Entries { bytes } => (&self.load.working, self.limits().requests_max, bytes),
@@ -92,7 +92,7 @@ impl Service {
             session._memory = Some(self.reserve(bytes)?);
         }
         // Last, since turns can't be given back.
-        Ok((session, caller.take_turns(commands)?))
+        Ok((session, caller.acquire_rate_limit(commands)?))
     }
 }
 
@@ -108,7 +108,7 @@ impl Session<'_> {
     /// Reserves memory for a body or a large value while it arrives.
     #[must_use]
     pub fn upload(&self) -> Upload<'_> {
-        Upload::new(self.budget().nothing(), &self.uploads)
+        Upload::new(self.budget().empty_reservation(), &self.uploads)
     }
 
     /// Stops counting the request against the limit while it waits for its client, or a few bytes on each connection would shut out
@@ -124,19 +124,20 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The caller does not have it.
-    pub fn check(&self, right: Right) -> Result<(), ServiceError> {
-        self.caller.check(right)
+    pub fn check(&self, permission: Permission) -> Result<(), ServiceError> {
+        self.caller.check(permission)
     }
 
     /// Checks that the caller may publish, if a write to this key would publish a message.
     pub(crate) fn check_channel(&self, key: &Key) -> Result<(), ServiceError> {
-        let channel = Channel::of_key(key).filter(|_| self.keeps_changes());
-        channel
-            .map_or(Ok(()), |channel| self.caller.check_key(Right::Write, channel.permission_key()))
+        let channel = Channel::from_key(key).filter(|_| self.has_change_feed());
+        channel.map_or(Ok(()), |channel| {
+            self.caller.check_key(Permission::Write, channel.permission_key())
+        })
     }
 
     /// An entry as the answer to a write shows it: without the value, where the caller may not read.
-    pub(crate) fn shown(&self, entry: Entry) -> Entry {
+    pub(crate) fn redact(&self, entry: Entry) -> Entry {
         if self.caller.may_read(&entry.key) {
             entry
         } else {

@@ -1,8 +1,10 @@
-//! Tokens: from what a request carries to its caller, and what this node knows of the access document.
+//! Tokens: from what a request carries to its caller, and what this node knows of the access
+//! document.
 //!
-//! Each node reads the document every moment. So a token that was revoked at one node is refused by all within [`KNOWN_FOR`]; a node that
-//! could not read the document for so long takes the server's own token alone. The exception is `/metrics`, which matters most
-//! then: tokens with that right keep it, by the last copy of the document that the node has.
+//! Each node reads the document every moment. So a token that was revoked at one node is refused by
+//! all within [`CACHE_TTL`]; a node that could not read the document for so long takes the server's
+//! own token alone. The exception is `/metrics`, which matters most then: tokens with that right
+//! keep it, by the last copy of the document that the node has.
 
 use std::{
     collections::HashMap,
@@ -19,13 +21,13 @@ use kvstore_types::Timestamp;
 use tokio::sync::Mutex;
 
 use crate::{
-    Caller, Grant, Right,
-    access::OF_SERVER,
+    Caller, Grant, Permission,
+    access::ROOT_NAME,
     access_document::{AccessDocument, TokenRecord},
 };
 
 /// For how long the document is known after it was read.
-pub(crate) const KNOWN_FOR: Duration = Duration::from_secs(4);
+pub(crate) const CACHE_TTL: Duration = Duration::from_secs(4);
 
 /// Why a request has no caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +40,7 @@ pub enum Unauthenticated {
     Unknown,
     /// It can't be told now whose token it is.
     #[error("the tokens of the store can't be read now")]
-    Unread,
+    Unreadable,
     /// The store has tokens, and this node was started without its own.
     #[error(
         "the store has tokens, and this node was started without KVSTORE_TOKEN: it lets nobody in"
@@ -48,11 +50,11 @@ pub enum Unauthenticated {
 
 /// The tokens that are good at this node.
 #[derive(Debug, Default)]
-pub struct Tokens {
-    own: ArcSwapOption<OwnToken>,
-    known: ArcSwap<TokenTable>,
+pub struct TokenCache {
+    root: ArcSwapOption<RootToken>,
+    table: ArcSwap<TokenTable>,
     /// Held from reading or changing the document until it is known here: what was read first must not count last.
-    pub(crate) turn: Mutex<()>,
+    pub(crate) update_lock: Mutex<()>,
     /// Held by a request that lists or changes tokens. The document is read outside the memory budget, so its copies are bounded here.
     pub(crate) administration: Mutex<()>,
     /// Grows whenever a token may have lost or changed its rights.
@@ -61,7 +63,7 @@ pub struct Tokens {
 
 /// The server's own token, which has all rights.
 #[derive(Debug)]
-struct OwnToken {
+struct RootToken {
     hash: Hash,
     caller: Arc<Caller>,
 }
@@ -69,14 +71,14 @@ struct OwnToken {
 #[derive(Debug, Default)]
 struct TokenTable {
     by_hash: HashMap<[u8; 32], (TokenRecord, Arc<Caller>)>,
-    /// While `is_unread`: the tokens that had the right `metrics`, with that right alone.
-    scrapers: HashMap<[u8; 32], Arc<Caller>>,
+    /// While `is_unreadable`: the tokens that had the right `metrics`, with that right alone.
+    metrics_callers: HashMap<[u8; 32], Arc<Caller>>,
     /// The store has tokens, good or not.
-    are_there: bool,
-    /// When the document was read; `None` before the first read, and while `is_unread`.
+    has_tokens: bool,
+    /// When the document was read; `None` before the first read, and while `is_unreadable`.
     read_at: Option<Instant>,
     /// What is there can't be read.
-    is_unread: bool,
+    is_unreadable: bool,
     /// Since the start only this node's own copy was read, which may lack revocations.
     is_unconfirmed: bool,
 }
@@ -84,71 +86,72 @@ struct TokenTable {
 impl TokenTable {
     /// The table of a node that can't tell which of these tokens are revoked.
     fn outdated<'a>(records: impl Iterator<Item = &'a TokenRecord>) -> Self {
-        let scraper = |record: &TokenRecord| {
-            let caller = Caller::of_token(record, vec![Grant::unscoped(&[Right::Metrics])]);
+        let metrics_caller = |record: &TokenRecord| {
+            let caller = Caller::from_token(record, vec![Grant::unscoped(&[Permission::Metrics])]);
             Some((*Hash::from_hex(&record.hash).ok()?.as_bytes(), Arc::new(caller)))
         };
-        let scrapers = records.filter(|record| {
-            record.grants().iter().any(|grant| grant.rights.contains(&Right::Metrics))
+        let metrics_callers = records.filter(|record| {
+            record.grants().iter().any(|grant| grant.rights.contains(&Permission::Metrics))
         });
         Self {
-            scrapers: scrapers.filter_map(scraper).collect(),
-            are_there: true,
-            is_unread: true,
+            metrics_callers: metrics_callers.filter_map(metrics_caller).collect(),
+            has_tokens: true,
+            is_unreadable: true,
             ..Self::default()
         }
     }
 }
 
-impl Tokens {
+impl TokenCache {
     /// Sets the server's own token. What the one before had open ends.
-    pub fn set_own(&self, token: &str) {
+    pub fn set_root(&self, token: &str) {
         let hash = blake3::hash(token.as_bytes());
-        if self.own.load().as_ref().is_some_and(|own| own.hash == hash) {
+        if self.root.load().as_ref().is_some_and(|root| root.hash == hash) {
             return;
         }
-        let before = self
-            .own
-            .swap(Some(Arc::new(OwnToken { hash, caller: Arc::new(Caller::with_all_rights()) })));
+        let before = self.root.swap(Some(Arc::new(RootToken {
+            hash,
+            caller: Arc::new(Caller::with_all_permissions()),
+        })));
         self.generation.fetch_add(1, Ordering::Release);
         if let Some(before) = before {
-            before.caller.end();
+            before.caller.revoke();
         }
     }
 
     /// Whether the server has a token of its own. Without it nobody can make others.
     #[must_use]
-    pub fn has_own(&self) -> bool {
-        self.own.load().is_some()
+    pub fn has_root(&self) -> bool {
+        self.root.load().is_some()
     }
 
     /// Whether the node is ready for callers. It has to have confirmed the store's tokens once; without a token of its own, it has to
     /// know that the store has none.
     #[must_use]
     pub fn can_admit(&self) -> bool {
-        let known = self.known.load();
-        !known.is_unconfirmed && (self.has_own() || !known.is_unread)
+        let table = self.table.load();
+        !table.is_unconfirmed && (self.has_root() || !table.is_unreadable)
     }
 
     /// Whether only this node's own copy of the document was read since the start.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.known.load().is_unconfirmed
+        self.table.load().is_unconfirmed
     }
 
-    /// Whether the document was read within [`KNOWN_FOR`].
+    /// Whether the document was read within [`CACHE_TTL`].
     pub(crate) fn is_current(&self) -> bool {
-        self.known.load().read_at.is_some_and(|at| at.elapsed() <= KNOWN_FOR)
+        self.table.load().read_at.is_some_and(|at| at.elapsed() <= CACHE_TTL)
     }
 
     /// Whether the store has any.
     #[must_use]
-    pub fn are_there(&self) -> bool {
-        self.known.load().are_there
+    pub fn has_tokens(&self) -> bool {
+        self.table.load().has_tokens
     }
 
     /// What was found by [`Self::caller`] holds as long as this is the same.
     pub(crate) fn generation(&self) -> u64 {
-        self.forget_if_old();
+        self.invalidate_if_expired();
         self.generation.load(Ordering::Acquire)
     }
 
@@ -157,91 +160,93 @@ impl Tokens {
     /// # Errors
     /// There is none.
     pub fn caller(&self, token: Option<&[u8]>) -> Result<Arc<Caller>, Unauthenticated> {
-        self.forget_if_old();
-        let (own, known) = (self.own.load(), self.known.load());
-        let Some(own) = &*own else {
-            return match &**known {
-                TokenTable { is_unread: true, .. } => Err(Unauthenticated::Unread),
-                TokenTable { are_there: true, .. } => Err(Unauthenticated::NotConfigured),
+        self.invalidate_if_expired();
+        let (root, table) = (self.root.load(), self.table.load());
+        let Some(root) = &*root else {
+            return match &**table {
+                TokenTable { is_unreadable: true, .. } => Err(Unauthenticated::Unreadable),
+                TokenTable { has_tokens: true, .. } => Err(Unauthenticated::NotConfigured),
                 _ => Ok(Arc::clone(Caller::unrestricted())),
             };
         };
         let hash = blake3::hash(token.ok_or(Unauthenticated::NoToken)?);
         // Hashes are compared in constant time, and the time of a look-up tells nothing of a token.
-        if hash == own.hash {
-            return Ok(Arc::clone(&own.caller));
+        if hash == root.hash {
+            return Ok(Arc::clone(&root.caller));
         }
-        let caller = known
+        let caller = table
             .by_hash
             .get(hash.as_bytes())
             .map(|(_, caller)| caller)
-            .filter(|caller| !caller.has_ended());
-        caller.cloned().ok_or(if known.is_unread {
-            Unauthenticated::Unread
+            .filter(|caller| !caller.is_revoked());
+        caller.cloned().ok_or(if table.is_unreadable {
+            Unauthenticated::Unreadable
         } else {
             Unauthenticated::Unknown
         })
     }
 
-    /// A caller for the metrics alone, where [`Self::caller`] says [`Unauthenticated::Unread`].
-    pub(crate) fn scraper(&self, token: &[u8], now: Timestamp) -> Option<Arc<Caller>> {
-        let caller = self.known.load().scrapers.get(blake3::hash(token).as_bytes()).cloned();
-        caller.filter(|caller| self.has_own() && caller.expires_at().is_none_or(|end| end > now))
+    /// A caller for the metrics alone, where [`Self::caller`] says [`Unauthenticated::Unreadable`].
+    pub(crate) fn metrics_caller(&self, token: &[u8], now: Timestamp) -> Option<Arc<Caller>> {
+        let caller = self.table.load().metrics_callers.get(blake3::hash(token).as_bytes()).cloned();
+        caller.filter(|caller| {
+            self.has_root() && caller.expires_at().is_none_or(|expiry| expiry > now)
+        })
     }
 
     /// The key that signs the links of a caller, and the caller, by its name.
     pub(crate) fn signer(&self, name: &str) -> Result<([u8; 32], Arc<Caller>), Unauthenticated> {
-        self.forget_if_old();
-        let own = self.own.load_full().ok_or(Unauthenticated::NotConfigured)?;
-        if name == OF_SERVER {
-            return Ok((*own.hash.as_bytes(), Arc::clone(&own.caller)));
+        self.invalidate_if_expired();
+        let root = self.root.load_full().ok_or(Unauthenticated::NotConfigured)?;
+        if name == ROOT_NAME {
+            return Ok((*root.hash.as_bytes(), Arc::clone(&root.caller)));
         }
-        let known = self.known.load();
-        let found = known
+        let table = self.table.load();
+        let found = table
             .by_hash
             .iter()
-            .find(|(_, (record, caller))| record.name == name && !caller.has_ended());
-        let (hash, (_, caller)) = found.ok_or(if known.is_unread {
-            Unauthenticated::Unread
+            .find(|(_, (record, caller))| record.name == name && !caller.is_revoked());
+        let (hash, (_, caller)) = found.ok_or(if table.is_unreadable {
+            Unauthenticated::Unreadable
         } else {
             Unauthenticated::Unknown
         })?;
-        Ok((*blake3::keyed_hash(own.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
+        Ok((*blake3::keyed_hash(root.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
     }
 
     /// Takes note of the document. A token that is not in it any more, or has other rights now, ends for those who use it.
-    pub(crate) fn learn(&self, document: &AccessDocument, now: Timestamp) {
-        while !self.learn_after(&self.known.load_full(), document, now) {}
+    pub(crate) fn update(&self, document: &AccessDocument, now: Timestamp) {
+        while !self.try_update(&self.table.load_full(), document, now) {}
     }
 
-    fn learn_after(
+    fn try_update(
         &self,
         before: &Arc<TokenTable>,
         document: &AccessDocument,
         now: Timestamp,
     ) -> bool {
-        let mut known = TokenTable {
-            are_there: !document.tokens.is_empty(),
+        let mut table = TokenTable {
+            has_tokens: !document.tokens.is_empty(),
             read_at: Some(Instant::now()),
             ..TokenTable::default()
         };
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
             let Ok(hash) = Hash::from_hex(&record.hash) else { continue };
-            let same = before.by_hash.get(hash.as_bytes()).filter(|(known, _)| known == record);
-            let new = || Arc::new(Caller::of_token(record, record.grants()));
+            let same = before.by_hash.get(hash.as_bytes()).filter(|(table, _)| table == record);
+            let new = || Arc::new(Caller::from_token(record, record.grants()));
             let caller = same.map_or_else(new, |(_, caller)| Arc::clone(caller));
-            known.by_hash.insert(*hash.as_bytes(), (record.clone(), caller));
+            table.by_hash.insert(*hash.as_bytes(), (record.clone(), caller));
         }
-        self.replace(before, known)
+        self.replace(before, table)
     }
 
     /// Takes note of this node's own copy of the document, which may be outdated: its tokens may read the metrics and nothing else.
-    pub(crate) fn learn_stale(&self, document: &AccessDocument, now: Timestamp) {
-        let before = self.known.load_full();
-        let is_first = before.read_at.is_none() && !before.are_there;
+    pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
+        let before = self.table.load_full();
+        let is_first = before.read_at.is_none() && !before.has_tokens;
         if is_first && document.tokens.is_empty() {
-            self.learn(document, now);
-        } else if before.is_unread || (!before.are_there && !document.tokens.is_empty()) {
+            self.update(document, now);
+        } else if before.is_unreadable || (!before.has_tokens && !document.tokens.is_empty()) {
             let is_unconfirmed = is_first || before.is_unconfirmed;
             self.replace(
                 &before,
@@ -251,23 +256,23 @@ impl Tokens {
     }
 
     /// Takes note that the document can't be read. What was read a short time ago still counts.
-    pub(crate) fn lose_sight(&self) {
-        let known = self.known.load_full();
-        if known.read_at.is_none() && !known.is_unread {
-            self.replace(&known, TokenTable { is_unread: true, ..TokenTable::default() });
+    pub(crate) fn record_read_failure(&self) {
+        let table = self.table.load_full();
+        if table.read_at.is_none() && !table.is_unreadable {
+            self.replace(&table, TokenTable { is_unreadable: true, ..TokenTable::default() });
         }
-        self.forget_if_old();
+        self.invalidate_if_expired();
     }
 
     /// Forgets tokens that were read too long ago. Each use checks too: a process that was stopped goes on with requests first.
-    fn forget_if_old(&self) {
-        let known = self.known.load();
+    fn invalidate_if_expired(&self) {
+        let table = self.table.load();
         // A store without tokens is open to all, and stays so while it can't be read.
-        if !known.are_there || known.read_at.is_none_or(|at| at.elapsed() <= KNOWN_FOR) {
+        if !table.has_tokens || table.read_at.is_none_or(|at| at.elapsed() <= CACHE_TTL) {
             return;
         }
         if self
-            .replace(&known, TokenTable::outdated(known.by_hash.values().map(|(record, _)| record)))
+            .replace(&table, TokenTable::outdated(table.by_hash.values().map(|(record, _)| record)))
         {
             tracing::warn!(
                 "the tokens of the store can't be read: until they can, this node takes KVSTORE_TOKEN, and others for /metrics alone"
@@ -276,18 +281,18 @@ impl Tokens {
     }
 
     /// Replaces what was known before; `false` where that is known no more.
-    fn replace(&self, before: &Arc<TokenTable>, known: TokenTable) -> bool {
-        let known = Arc::new(known);
-        if !Arc::ptr_eq(&self.known.compare_and_swap(before, Arc::clone(&known)), before) {
+    fn replace(&self, before: &Arc<TokenTable>, table: TokenTable) -> bool {
+        let table = Arc::new(table);
+        if !Arc::ptr_eq(&self.table.compare_and_swap(before, Arc::clone(&table)), before) {
             return false;
         }
-        let is_open = |known: &TokenTable| !known.is_unread && !known.are_there;
-        if is_open(before) != is_open(&known) {
+        let is_open = |table: &TokenTable| !table.is_unreadable && !table.has_tokens;
+        if is_open(before) != is_open(&table) {
             self.generation.fetch_add(1, Ordering::Release);
         }
         for (hash, (_, caller)) in &before.by_hash {
-            if known.by_hash.get(hash).is_none_or(|(_, still)| !Arc::ptr_eq(caller, still)) {
-                caller.end();
+            if table.by_hash.get(hash).is_none_or(|(_, current)| !Arc::ptr_eq(caller, current)) {
+                caller.revoke();
                 self.generation.fetch_add(1, Ordering::Release);
             }
         }
@@ -300,11 +305,11 @@ mod tests {
     use super::*;
     use crate::NewToken;
 
-    fn document(tokens: &[(&str, Right)]) -> AccessDocument {
-        let record = |(name, right): &(&str, Right)| {
+    fn document(tokens: &[(&str, Permission)]) -> AccessDocument {
+        let record = |(name, permission): &(&str, Permission)| {
             let new = NewToken {
                 name: (*name).into(),
-                grants: vec![Grant::unscoped(&[*right])],
+                grants: vec![Grant::unscoped(&[*permission])],
                 ttl_seconds: Some(10),
                 requests_per_second: None,
             };
@@ -318,83 +323,91 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_until_it_is_revoked_or_ends() {
-        let tokens = Tokens::default();
+    fn token_is_valid_until_it_is_revoked_or_expires() {
+        let tokens = TokenCache::default();
         assert!(tokens.caller(None).is_ok(), "no token is needed");
-        tokens.set_own("own");
+        tokens.set_root("own");
         assert_eq!(tokens.caller(None).err(), Some(Unauthenticated::NoToken));
-        assert!(tokens.caller(Some(b"own")).is_ok_and(|caller| caller.has(Right::Admin)));
-        tokens.learn(&document(&[("a", Right::Read), ("b", Right::Read)]), Timestamp::ZERO);
+        assert!(tokens.caller(Some(b"own")).is_ok_and(|caller| caller.has(Permission::Admin)));
+        tokens.update(
+            &document(&[("a", Permission::Read), ("b", Permission::Read)]),
+            Timestamp::ZERO,
+        );
         let [a, b] = [b"a", b"b"].map(|token| tokens.caller(Some(token)).expect("a caller"));
-        assert!(a.has(Right::Read) && !a.has(Right::Write));
-        tokens.learn(&document(&[("a", Right::Read), ("b", Right::Write)]), Timestamp::ZERO);
-        assert!(!a.has_ended() && b.has_ended(), "b has other rights now");
-        assert!(tokens.caller(Some(b"b")).is_ok_and(|caller| caller.has(Right::Write)));
-        tokens.learn(&document(&[("a", Right::Read)]), Timestamp::from_micros(10_000_000));
-        assert!(a.has_ended(), "its time is over");
+        assert!(a.has(Permission::Read) && !a.has(Permission::Write));
+        tokens.update(
+            &document(&[("a", Permission::Read), ("b", Permission::Write)]),
+            Timestamp::ZERO,
+        );
+        assert!(!a.is_revoked() && b.is_revoked(), "b has other rights now");
+        assert!(tokens.caller(Some(b"b")).is_ok_and(|caller| caller.has(Permission::Write)));
+        tokens.update(&document(&[("a", Permission::Read)]), Timestamp::from_micros(10_000_000));
+        assert!(a.is_revoked(), "its time is over");
         assert_eq!(tokens.caller(Some(b"a")).err(), Some(Unauthenticated::Unknown));
     }
 
     #[test]
-    fn an_unconfirmed_copy_allows_the_metrics_alone() {
-        let (tokens, copy) =
-            (Tokens::default(), document(&[("a", Right::Read), ("m", Right::Metrics)]));
-        tokens.set_own("own");
-        tokens.learn_stale(&copy, Timestamp::ZERO);
+    fn stale_document_allows_only_metrics() {
+        let (tokens, stale) = (
+            TokenCache::default(),
+            document(&[("a", Permission::Read), ("m", Permission::Metrics)]),
+        );
+        tokens.set_root("own");
+        tokens.update_from_stale(&stale, Timestamp::ZERO);
         assert_eq!(
             (tokens.caller(Some(b"a")).err(), tokens.can_admit()),
-            (Some(Unauthenticated::Unread), false)
+            (Some(Unauthenticated::Unreadable), false)
         );
         assert!(
-            tokens.scraper(b"m", Timestamp::ZERO).is_some()
-                && tokens.scraper(b"a", Timestamp::ZERO).is_none()
+            tokens.metrics_caller(b"m", Timestamp::ZERO).is_some()
+                && tokens.metrics_caller(b"a", Timestamp::ZERO).is_none()
         );
         assert!(
-            tokens.scraper(b"m", Timestamp::from_micros(10_000_000)).is_none(),
+            tokens.metrics_caller(b"m", Timestamp::from_micros(10_000_000)).is_none(),
             "it has expired"
         );
-        tokens.learn(&document(&[("a", Right::Read)]), Timestamp::ZERO);
-        tokens.learn_stale(&copy, Timestamp::ZERO);
+        tokens.update(&document(&[("a", Permission::Read)]), Timestamp::ZERO);
+        tokens.update_from_stale(&stale, Timestamp::ZERO);
         assert!(
-            tokens.can_admit() && tokens.scraper(b"m", Timestamp::ZERO).is_none(),
+            tokens.can_admit() && tokens.metrics_caller(b"m", Timestamp::ZERO).is_none(),
             "a confirmed document outranks the copy"
         );
     }
 
     #[test]
-    fn a_store_with_tokens_is_closed_without_the_servers_own() {
-        let tokens = Tokens::default();
-        tokens.learn(&document(&[("a", Right::Read)]), Timestamp::ZERO);
+    fn store_with_tokens_rejects_all_callers_without_a_root_token() {
+        let tokens = TokenCache::default();
+        tokens.update(&document(&[("a", Permission::Read)]), Timestamp::ZERO);
         assert_eq!(tokens.caller(Some(b"a")).err(), Some(Unauthenticated::NotConfigured));
     }
 
     #[test]
-    fn what_the_first_token_has_open_ends_with_it() {
-        let tokens = Tokens::default();
-        tokens.set_own("old");
+    fn replacing_the_root_token_revokes_its_caller() {
+        let tokens = TokenCache::default();
+        tokens.set_root("old");
         let caller = tokens.caller(Some(b"old")).expect("a caller");
-        tokens.set_own("old");
-        assert!(!caller.has_ended(), "it is the same");
-        tokens.set_own("new");
+        tokens.set_root("old");
+        assert!(!caller.is_revoked(), "it is the same");
+        tokens.set_root("new");
         assert!(
-            caller.has_ended()
+            caller.is_revoked()
                 && tokens.caller(Some(b"old")).is_err()
                 && tokens.caller(Some(b"new")).is_ok()
         );
     }
 
     #[test]
-    fn nobody_is_called_unknown_while_the_tokens_can_not_be_read() {
-        let (open, closed) = (Tokens::default(), Tokens::default());
-        closed.set_own("own");
+    fn unreadable_tokens_are_not_reported_as_unknown() {
+        let (open, closed) = (TokenCache::default(), TokenCache::default());
+        closed.set_root("own");
         for tokens in [&open, &closed] {
-            tokens.lose_sight();
+            tokens.record_read_failure();
             assert_eq!(
                 (tokens.caller(Some(b"a")).err(), tokens.can_admit()),
-                (Some(Unauthenticated::Unread), tokens.has_own())
+                (Some(Unauthenticated::Unreadable), tokens.has_root())
             );
-            tokens.learn(&AccessDocument::default(), Timestamp::ZERO);
-            tokens.lose_sight();
+            tokens.update(&AccessDocument::default(), Timestamp::ZERO);
+            tokens.record_read_failure();
         }
         assert!(open.caller(None).is_ok() && closed.caller(Some(b"own")).is_ok());
         assert_eq!(closed.caller(Some(b"a")).err(), Some(Unauthenticated::Unknown));

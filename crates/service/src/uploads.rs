@@ -15,101 +15,103 @@ use tokio::{sync::Notify, time::Instant};
 use crate::ServiceError;
 
 /// Uploads up to this size have no place in the order: the budget keeps room for them.
-const SMALL_BYTES: u64 = 64 << 10;
+const SMALL_UPLOAD_BYTES: u64 = 64 << 10;
 /// How long the first upload waits for memory, and how often it looks.
-const ROOM_WAIT: Duration = Duration::from_secs(5);
-const ROOM_LOOK: Duration = Duration::from_millis(10);
+const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The large uploads under way, in the order in which they began.
 #[derive(Debug, Default)]
-pub(crate) struct Uploads(Mutex<Order>);
+pub(crate) struct Uploads(Mutex<UploadQueue>);
 
 #[derive(Debug, Default)]
-struct Order {
+struct UploadQueue {
     next: u64,
-    under_way: BTreeMap<u64, Arc<Notify>>,
+    in_progress: BTreeMap<u64, Arc<Notify>>,
 }
 
 impl Uploads {
-    fn with<T>(&self, act: impl FnOnce(&mut Order) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, action: impl FnOnce(&mut UploadQueue) -> T) -> T {
+        action(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// A place in the order, until it is dropped.
 #[derive(Debug)]
-struct Place {
+struct UploadTicket {
     number: u64,
-    gives_way: Arc<Notify>,
+    displacement: Arc<Notify>,
     uploads: Arc<Uploads>,
 }
 
-impl Place {
-    fn take(uploads: &Arc<Uploads>) -> Self {
-        let gives_way = Arc::new(Notify::new());
-        let number = uploads.with(|order| {
-            order.next += 1;
-            order.under_way.insert(order.next, Arc::clone(&gives_way));
-            order.next
+impl UploadTicket {
+    fn enqueue(uploads: &Arc<Uploads>) -> Self {
+        let displacement = Arc::new(Notify::new());
+        let number = uploads.with(|queue| {
+            queue.next += 1;
+            queue.in_progress.insert(queue.next, Arc::clone(&displacement));
+            queue.next
         });
-        Self { number, gives_way, uploads: Arc::clone(uploads) }
+        Self { number, displacement, uploads: Arc::clone(uploads) }
     }
 
     /// Has the last upload give way, if this is the first. `false` where it is not.
-    fn displaces_last(&self) -> bool {
-        self.uploads.with(|order| {
+    fn displace_newest(&self) -> bool {
+        self.uploads.with(|queue| {
             let is_first =
-                order.under_way.first_key_value().is_some_and(|(first, _)| *first == self.number);
-            if is_first && order.under_way.len() > 1 {
-                order.under_way.pop_last().inspect(|(_, last)| last.notify_one());
+                queue.in_progress.first_key_value().is_some_and(|(first, _)| *first == self.number);
+            if is_first && queue.in_progress.len() > 1 {
+                queue.in_progress.pop_last().inspect(|(_, last)| last.notify_one());
             }
             is_first
         })
     }
 }
 
-impl Drop for Place {
+impl Drop for UploadTicket {
     fn drop(&mut self) {
-        self.uploads.with(|order| order.under_way.remove(&self.number));
+        self.uploads.with(|queue| queue.in_progress.remove(&self.number));
     }
 }
 
 /// A request body on its way, with its share of the budget.
 #[derive(Debug)]
 pub struct Upload<'a> {
-    share: Reservation,
-    place: Option<Place>,
+    reservation: Reservation,
+    ticket: Option<UploadTicket>,
     uploads: &'a Arc<Uploads>,
 }
 
 impl<'a> Upload<'a> {
-    pub(crate) const fn new(share: Reservation, uploads: &'a Arc<Uploads>) -> Self {
-        Self { share, place: None, uploads }
+    pub(crate) const fn new(reservation: Reservation, uploads: &'a Arc<Uploads>) -> Self {
+        Self { reservation, ticket: None, uploads }
     }
 
     /// Holds this many bytes from now on. The first of the large uploads waits for them; others are refused at once.
     ///
     /// # Errors
     /// There are not so many: the caller should come back later.
-    pub async fn hold(&mut self, bytes: u64) -> Result<(), ServiceError> {
-        if bytes > SMALL_BYTES && self.place.is_none() {
-            self.place = Some(Place::take(self.uploads));
+    pub async fn resize(&mut self, bytes: u64) -> Result<(), ServiceError> {
+        if bytes > SMALL_UPLOAD_BYTES && self.ticket.is_none() {
+            self.ticket = Some(UploadTicket::enqueue(self.uploads));
         }
-        let mut until = None;
-        while !self.share.set(bytes) {
-            let until = *until.get_or_insert_with(|| Instant::now() + ROOM_WAIT);
-            if !self.place.as_ref().is_some_and(Place::displaces_last) || Instant::now() > until {
+        let mut deadline = None;
+        while !self.reservation.resize(bytes) {
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + MEMORY_WAIT_TIMEOUT);
+            if !self.ticket.as_ref().is_some_and(UploadTicket::displace_newest)
+                || Instant::now() > deadline
+            {
                 return Err(Reason::MemoryFull.into());
             }
-            tokio::time::sleep(ROOM_LOOK).await;
+            tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Resolves when this upload must give way to the first.
     pub async fn displaced(&self) {
-        match &self.place {
-            Some(place) => place.gives_way.notified().await,
+        match &self.ticket {
+            Some(ticket) => ticket.displacement.notified().await,
             None => pending().await,
         }
     }
@@ -117,7 +119,7 @@ impl<'a> Upload<'a> {
     /// The body is there: what it takes is no longer anybody else's to ask for.
     #[must_use]
     pub fn finish(self) -> Reservation {
-        self.share
+        self.reservation
     }
 }
 
@@ -130,23 +132,23 @@ mod tests {
     const HALF: u64 = 1 << 20;
 
     #[tokio::test]
-    async fn of_two_half_uploads_the_first_goes_on_and_the_last_gives_way() {
+    async fn oldest_upload_displaces_the_newest() {
         let (budget, uploads) = (Budget::new(2 * HALF), Arc::<Uploads>::default());
-        let upload = || Upload::new(budget.nothing(), &uploads);
+        let upload = || Upload::new(budget.empty_reservation(), &uploads);
         let (mut first, mut last) = (upload(), upload());
-        first.hold(HALF).await.unwrap();
-        last.hold(HALF).await.unwrap();
-        assert!(last.hold(HALF + 1).await.is_err(), "it is not the first");
-        let gives_way = async move {
+        first.resize(HALF).await.unwrap();
+        last.resize(HALF).await.unwrap();
+        assert!(last.resize(HALF + 1).await.is_err(), "it is not the first");
+        let displacement = async move {
             last.displaced().await;
             drop(last);
         };
-        let (all, ()) = tokio::join!(first.hold(2 * HALF), gives_way);
+        let (all, ()) = tokio::join!(first.resize(2 * HALF), displacement);
         all.unwrap();
         let mut small = upload();
-        small.hold(SMALL_BYTES).await.expect("room is kept for small requests");
+        small.resize(SMALL_UPLOAD_BYTES).await.expect("room is kept for small requests");
         drop((first, small));
         assert_eq!(budget.used(), 0);
-        assert!(uploads.with(|order| order.under_way.is_empty()));
+        assert!(uploads.with(|queue| queue.in_progress.is_empty()));
     }
 }

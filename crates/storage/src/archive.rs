@@ -20,7 +20,7 @@ pub struct RecordId {
     pub number: u64,
     /// A random number for each opening of the log, which tells apart two records with one number: on two copies of a data directory, or
     /// where one was never acknowledged.
-    pub run: u64,
+    pub incarnation: u64,
 }
 
 /// One commit group, as an archive keeps it.
@@ -30,7 +30,7 @@ pub struct LogRecord {
     /// The position after it. `None` from a source where `heads` is empty: it is the position before.
     pub position: Option<Position>,
     /// All but the values. Empty for an entry of a cluster's log that changed no data.
-    pub heads: Bytes,
+    pub headers: Bytes,
     pub values: Bytes,
 }
 
@@ -64,7 +64,7 @@ pub trait ArchiveSource: Send + Sync {
     fn role(&self) -> ArchiveRole;
 
     /// The last applied record, and a position that is not before it.
-    fn end(&self) -> (RecordId, Position);
+    fn last_applied(&self) -> (RecordId, Position);
 
     /// Bytes that were appended to the log since it was opened.
     fn written_bytes(&self) -> u64;
@@ -85,19 +85,19 @@ pub trait ArchiveSource: Send + Sync {
     fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError>;
 
     /// Whether the disk is down to its floor.
-    fn is_short_of_space(&self) -> bool;
+    fn is_low_on_space(&self) -> bool;
 
     /// The place that was last noted.
-    fn place(&self) -> Option<String>;
+    fn saved_location(&self) -> Option<String>;
 
     /// Notes the place and the last archived record for the next start, which holds the log from there on.
     ///
     /// # Errors
     /// The note can't be written; the one before stays.
-    fn note(&self, place: &str, archived: Option<RecordId>) -> io::Result<()>;
+    fn save_progress(&self, location: &str, archived: Option<RecordId>) -> io::Result<()>;
 
     /// Holds the log after this record, within limits, and releases the rest.
-    fn hold_after(&self, record: u64);
+    fn retain_after(&self, record: u64);
 }
 
 /// A data directory that a restore fills: first the files of a snapshot, then the log after it.
@@ -133,7 +133,7 @@ pub struct RestorePoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveHealth {
     /// For how long a restore has lacked writes. Zero where it would have all.
-    pub behind: Duration,
+    pub lag: Duration,
     /// The earliest time from which on every moment can be restored; `None` without a snapshot that the log goes on from.
     pub restorable_since: Option<Timestamp>,
     /// When the newest usable snapshot was taken.

@@ -12,7 +12,7 @@ use rustix::process::setpriority_process;
 use tokio::{runtime::Handle, sync::oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::check_report::{CheckObserver, CheckProgress, Checked, Finding};
+use crate::backup::check_report::{CheckObserver, CheckProgress, CheckSummary, Finding};
 
 /// The nice value of such work: requests go before it, and on a busy machine it still ends.
 const NICENESS: i32 = 10;
@@ -20,17 +20,17 @@ const NICENESS: i32 = 10;
 const CHECK_MEMORY_MB: u64 = 32;
 
 /// A backend's check of a database in a directory, with this much memory in MiB.
-pub type CheckDatabase = fn(&Path, u64, &mut dyn CheckObserver) -> Checked;
+pub type CheckDatabase = fn(&Path, u64, &mut dyn CheckObserver) -> CheckSummary;
 
 /// Runs work on a thread of its own with a low priority. `None` where there is no thread, or it panicked.
-pub async fn on_quiet_thread<T: Send + 'static>(
+pub async fn run_in_background_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let (done, result) = oneshot::channel();
     let runtime = Handle::current();
     let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
-        let _inside = runtime.enter();
+        let _runtime_guard = runtime.enter();
         // Where that is not allowed, the rate limit is left. On Linux it is about this thread alone.
         let _ = setpriority_process(None, NICENESS);
         // A server that ended has dropped the receiver.
@@ -41,16 +41,16 @@ pub async fn on_quiet_thread<T: Send + 'static>(
 }
 
 /// Rate limit of a thread that reads and writes, so that requests have the disk too.
-pub struct Pace {
+pub struct IoThrottle {
     bytes_per_second: u64,
-    due: Instant,
-    stop: CancellationToken,
+    next_allowed: Instant,
+    cancellation: CancellationToken,
 }
 
-impl Pace {
+impl IoThrottle {
     #[must_use]
-    pub fn new(bytes_per_second: u64, stop: CancellationToken) -> Self {
-        Self { bytes_per_second, due: Instant::now(), stop }
+    pub fn new(bytes_per_second: u64, cancellation: CancellationToken) -> Self {
+        Self { bytes_per_second, next_allowed: Instant::now(), cancellation }
     }
 
     /// Waits for as long as the bytes before these may take.
@@ -58,8 +58,8 @@ impl Pace {
     /// # Errors
     /// The work was stopped.
     pub async fn wait(&mut self, bytes: u64) -> io::Result<()> {
-        if let Some(due) = self.take(bytes)? {
-            self.sleep_until(due).await;
+        if let Some(next_allowed) = self.account(bytes)? {
+            self.sleep_until(next_allowed).await;
         }
         Ok(())
     }
@@ -68,45 +68,49 @@ impl Pace {
     ///
     /// # Errors
     /// The work was stopped.
-    pub fn pass(&mut self, bytes: u64) -> io::Result<()> {
-        if let Some(due) = self.take(bytes)? {
-            Handle::current().block_on(self.sleep_until(due));
+    pub fn wait_blocking(&mut self, bytes: u64) -> io::Result<()> {
+        if let Some(next_allowed) = self.account(bytes)? {
+            Handle::current().block_on(self.sleep_until(next_allowed));
         }
         Ok(())
     }
 
     /// Counts bytes. Gives the end of the wait before them, if there is one.
-    fn take(&mut self, bytes: u64) -> io::Result<Option<Instant>> {
-        if self.is_stopped() {
+    fn account(&mut self, bytes: u64) -> io::Result<Option<Instant>> {
+        if self.is_cancelled() {
             return Err(io::Error::other("the server stops"));
         }
-        let (now, due) = (Instant::now(), self.due);
+        let (now, next_allowed) = (Instant::now(), self.next_allowed);
         // What was slower than the rate is not made up for.
-        self.due = due.max(now)
+        self.next_allowed = next_allowed.max(now)
             + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
-        Ok((due > now + Duration::from_millis(10)).then_some(due))
+        Ok((next_allowed > now + Duration::from_millis(10)).then_some(next_allowed))
     }
 
-    async fn sleep_until(&self, due: Instant) {
-        self.stop.run_until_cancelled(tokio::time::sleep_until(due.into())).await;
+    async fn sleep_until(&self, next_allowed: Instant) {
+        self.cancellation.run_until_cancelled(tokio::time::sleep_until(next_allowed.into())).await;
     }
 
     #[must_use]
-    pub fn is_stopped(&self) -> bool {
-        self.stop.is_cancelled()
+    pub fn is_cancelled(&self) -> bool {
+        self.cancellation.is_cancelled()
     }
 }
 
 /// Reads all of a database, as `kvstore check` does, up to the first finding. Once the pace is stopped, the answer means nothing. Blocks.
-pub fn first_finding(check: CheckDatabase, database: &Path, pace: &mut Pace) -> Option<Finding> {
-    let mut observer = FirstFinding { pace, seen: 0, first: None };
+pub fn first_finding(
+    check: CheckDatabase,
+    database: &Path,
+    throttle: &mut IoThrottle,
+) -> Option<Finding> {
+    let mut observer = FirstFinding { throttle, bytes_seen: 0, first: None };
     check(database, CHECK_MEMORY_MB, &mut observer);
     observer.first
 }
 
 struct FirstFinding<'a> {
-    pace: &'a mut Pace,
-    seen: u64,
+    throttle: &'a mut IoThrottle,
+    bytes_seen: u64,
     first: Option<Finding>,
 }
 
@@ -118,13 +122,13 @@ impl CheckObserver for FirstFinding<'_> {
     fn note(&mut self, _: String) {}
 
     fn progress(&mut self, progress: CheckProgress) {
-        let bytes = progress.bytes.saturating_sub(self.seen);
-        self.seen = progress.bytes;
+        let bytes = progress.bytes.saturating_sub(self.bytes_seen);
+        self.bytes_seen = progress.bytes;
         // Once it is stopped, the check ends by itself.
-        let _ = self.pace.pass(bytes);
+        let _ = self.throttle.wait_blocking(bytes);
     }
 
     fn is_cancelled(&self) -> bool {
-        self.first.is_some() || self.pace.is_stopped()
+        self.first.is_some() || self.throttle.is_cancelled()
     }
 }

@@ -21,28 +21,28 @@ pub trait BackingStore: Store {
     ///
     /// # Errors
     /// See [`StoreError`]. After `Unknown` the turn may have been taken.
-    async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError>;
+    async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError>;
 
     /// [`Store::write`] under a cover, which is told what becomes of the write, also where the caller has gone away.
-    async fn write_under(
+    async fn write_guarded(
         &self,
         batch: Arc<WriteBatch>,
-        cover: Box<dyn Cover>,
+        guard: Box<dyn CacheWriteGuard>,
     ) -> Result<Outcome, StoreError>;
 
     /// [`Store::restore`] in the same way.
-    async fn restore_under(
+    async fn restore_guarded(
         &self,
         batch: Arc<RestoreBatch>,
-        cover: Box<dyn Cover>,
+        guard: Box<dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, StoreError>;
 }
 
 /// What keeps cached answers true while a write may take effect: from `begin` to `end`. Dropped in between, it stays as long as the
 /// write could take effect at all.
-pub trait Cover: Send + Sync {
+pub trait CacheWriteGuard: Send + Sync {
     /// Whether the write may still be begun, on this run of the server.
-    fn holds(&self, server: u64) -> bool;
+    fn is_valid_for(&self, server: u64) -> bool;
 
     /// From now on the write may take effect.
     fn begin(&self);
@@ -51,7 +51,7 @@ pub trait Cover: Send + Sync {
     fn end(&self);
 }
 
-impl dyn Cover {
+impl dyn CacheWriteGuard {
     /// Ends the cover where the outcome is certain.
     pub fn conclude<T>(self: Box<Self>, outcome: &Result<T, StoreError>) {
         if outcome.as_ref().err().is_none_or(StoreError::is_not_applied) {
@@ -66,23 +66,23 @@ pub struct NodeId(pub u64);
 
 /// What a node does at the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Turn {
-    Look,
+pub enum FenceOperation {
+    Read,
     /// It enters its row, or counts up the beats in it, and says what it agrees to.
-    Beat {
+    Heartbeat {
         /// The closed epoch that it would have opened, and the Redis in which its marks stand.
-        agreed: Option<Agreement>,
+        agreed: Option<FenceAgreement>,
     },
     /// The epoch grows by one, the fence is closed, and the node's row is entered without an agreement.
     Close,
     /// If the fence is closed, its epoch is still the one agreed to, and every row has this same agreement: the epoch grows by one
     /// and the fence is open, with the agreement's instance. Otherwise nothing changes.
-    Open(Agreement),
+    Open(FenceAgreement),
     /// Removes the row of a node whose beats stand still, if they still do.
     Remove {
         node: NodeId,
         /// The beats that its row was seen with.
-        beats: u64,
+        heartbeats: u64,
     },
     /// The node has finished its writes and leaves.
     Leave,
@@ -91,7 +91,7 @@ pub enum Turn {
 /// What a node agrees to: that all its writes under way have their marks in this instance, so that the epoch after this one may be
 /// opened with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Agreement {
+pub struct FenceAgreement {
     /// The closed epoch.
     pub epoch: u64,
     /// The Redis: its run, and what is lost when its data is.
@@ -119,6 +119,6 @@ pub struct Fence {
 pub struct FenceNode {
     pub node: NodeId,
     /// How often it has taken a turn that enters its row.
-    pub beats: u64,
-    pub agreed: Option<Agreement>,
+    pub heartbeats: u64,
+    pub agreed: Option<FenceAgreement>,
 }

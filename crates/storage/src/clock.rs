@@ -31,14 +31,14 @@ pub struct SystemClock {
 
 impl Default for SystemClock {
     fn default() -> Self {
-        Self { offset: AtomicI64::new(wall_micros().saturating_sub(counted_micros())) }
+        Self { offset: AtomicI64::new(wall_micros().saturating_sub(boot_clock_micros())) }
     }
 }
 
 /// Microseconds since the machine was started, sleep included.
-fn counted_micros() -> i64 {
-    let counted = clock_gettime(ClockId::Boottime);
-    counted.tv_sec.saturating_mul(1_000_000).saturating_add(counted.tv_nsec / 1_000)
+fn boot_clock_micros() -> i64 {
+    let since_boot = clock_gettime(ClockId::Boottime);
+    since_boot.tv_sec.saturating_mul(1_000_000).saturating_add(since_boot.tv_nsec / 1_000)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the one place where the wall clock is read")]
@@ -49,7 +49,9 @@ fn wall_micros() -> i64 {
 
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        Timestamp::from_micros(self.offset.load(Ordering::Acquire).saturating_add(counted_micros()))
+        Timestamp::from_micros(
+            self.offset.load(Ordering::Acquire).saturating_add(boot_clock_micros()),
+        )
     }
 
     fn wall(&self) -> Timestamp {

@@ -15,7 +15,7 @@ pub enum MembershipChange {
     /// A node goes.
     Remove { id: u64 },
     /// A node gets the lead.
-    Lead { id: u64 },
+    TransferLeadership { id: u64 },
 }
 
 impl fmt::Display for MembershipChange {
@@ -24,7 +24,7 @@ impl fmt::Display for MembershipChange {
             Self::Add { url, replaces: None } => write!(f, "add {url}"),
             Self::Add { url, replaces: Some(id) } => write!(f, "replace {id:016x} {url}"),
             Self::Remove { id } => write!(f, "remove {id:016x}"),
-            Self::Lead { id } => write!(f, "lead {id:016x}"),
+            Self::TransferLeadership { id } => write!(f, "lead {id:016x}"),
         }
     }
 }
@@ -45,13 +45,13 @@ impl ClusterStatus {
     #[must_use]
     pub fn leader(&self) -> Option<&MemberStatus> {
         self.nodes.iter().find(|node| {
-            node.role == MemberRole::Leader && node.takes_part() && self.has_majority()
+            node.role == MemberRole::Leader && node.is_participating() && self.has_majority()
         })
     }
 
     #[must_use]
     pub fn has_majority(&self) -> bool {
-        self.beyond_majority(MemberStatus::takes_part).is_some()
+        self.majority_margin(MemberStatus::is_participating).is_some()
     }
 
     /// How many nodes must agree.
@@ -62,8 +62,8 @@ impl ClusterStatus {
 
     /// How many more nodes may fail before writes stop.
     #[must_use]
-    pub fn nodes_to_spare(&self) -> usize {
-        self.beyond_majority(|node| node.state == Some(StoreState::Ready)).unwrap_or(0)
+    pub fn failure_tolerance(&self) -> usize {
+        self.majority_margin(|node| node.state == Some(StoreState::Ready)).unwrap_or(0)
     }
 
     /// What is wrong with the cluster as a whole.
@@ -81,15 +81,15 @@ impl ClusterStatus {
     }
 
     /// By how many the voters of a kind exceed a majority, in the set with the fewest; `None` where they are none.
-    fn beyond_majority(&self, counts: impl Fn(&MemberStatus) -> bool) -> Option<usize> {
-        let beyond = self.voter_sets.iter().map(|voters| {
+    fn majority_margin(&self, predicate: impl Fn(&MemberStatus) -> bool) -> Option<usize> {
+        let margins = self.voter_sets.iter().map(|voters| {
             self.nodes
                 .iter()
-                .filter(|node| voters.contains(&node.id) && counts(node))
+                .filter(|node| voters.contains(&node.id) && predicate(node))
                 .count()
                 .checked_sub(voters.len() / 2 + 1)
         });
-        beyond.min().flatten()
+        margins.min().flatten()
     }
 }
 
@@ -115,7 +115,7 @@ pub struct MemberStatus {
 impl MemberStatus {
     /// A node that has not answered yet.
     #[must_use]
-    pub const fn unanswered(id: u64, url: String, role: MemberRole) -> Self {
+    pub const fn not_contacted(id: u64, url: String, role: MemberRole) -> Self {
         Self {
             id,
             url,
@@ -133,7 +133,7 @@ impl MemberStatus {
         self.last_contact.is_some_and(|last| last < CONTACT_MAX)
     }
 
-    fn takes_part(&self) -> bool {
+    fn is_participating(&self) -> bool {
         self.is_reachable() && !self.is_excluded
     }
 }

@@ -4,22 +4,22 @@ use std::path::PathBuf;
 
 use kvstore_types::DecodeError;
 
-use crate::refusal::{Reason, Refusal, RefusalClass};
+use crate::rejection::{Reason, Rejection, RejectionClass};
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
     /// The store can't serve this now. Not applied.
     #[error("{0}")]
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The values of one read are more than an answer may hold: ask for fewer keys.
     #[error("the values are larger than {limit} bytes together")]
     TooLarge { limit: u64 },
     /// The write may have been applied or not: read before repeating it, or repeat it under its idempotency key.
     #[error("the outcome of the write is unknown: {0}")]
-    Unknown(Refusal),
+    Unknown(Rejection),
     /// Stored bytes are damaged. A write that met them was not applied.
     #[error("stored data is damaged: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// Reading failed. A write that met it was not applied.
     #[error("reading failed: {0}")]
     Read(String),
@@ -28,7 +28,7 @@ pub enum StoreError {
     Checkpoint(String),
     /// The cluster's nodes can't be changed so: the text says why.
     #[error("the nodes of the cluster can't be changed so: {0}")]
-    Members(String),
+    Membership(String),
     /// The changes after this place are not kept any more, or the place is of another store: start again from a list of the keys.
     #[error("the changes after this cursor are not kept")]
     Purged,
@@ -47,20 +47,20 @@ impl StoreError {
     /// Whether the same request may succeed later and repeating it is safe.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.is_retryable())
+        matches!(self, Self::Rejected(rejection) if rejection.is_retryable())
     }
 
     /// The reason, if this is a refusal that applied nothing.
     #[must_use]
-    pub const fn refused_for(&self) -> Option<Reason> {
-        if let Self::Refused(refusal) = self { Some(refusal.reason) } else { None }
+    pub const fn rejection_reason(&self) -> Option<Reason> {
+        if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }
 
     /// Names the cluster node that a refusal is about.
     #[must_use]
     pub fn at_node(mut self, url: &str) -> Self {
-        if let Self::Refused(refusal) | Self::Unknown(refusal) = &mut self {
-            refusal.node = Some(url.into());
+        if let Self::Rejected(rejection) | Self::Unknown(rejection) = &mut self {
+            rejection.node = Some(url.into());
         }
         self
     }
@@ -69,13 +69,13 @@ impl StoreError {
 impl Reason {
     /// A refusal with its underlying error.
     pub fn caused_by(self, cause: impl ToString) -> StoreError {
-        StoreError::Refused(Refusal { cause: Some(cause.to_string().into()), ..self.into() })
+        StoreError::Rejected(Rejection { cause: Some(cause.to_string().into()), ..self.into() })
     }
 
     /// The error of a write that may have been applied.
     pub fn outcome_unknown(self, cause: impl ToString) -> StoreError {
-        StoreError::Unknown(Refusal {
-            class: RefusalClass::OutcomeUnknown,
+        StoreError::Unknown(Rejection {
+            class: RejectionClass::OutcomeUnknown,
             cause: Some(cause.to_string().into()),
             ..self.into()
         })
@@ -84,23 +84,23 @@ impl Reason {
 
 impl From<Reason> for StoreError {
     fn from(reason: Reason) -> Self {
-        Self::Refused(reason.into())
+        Self::Rejected(reason.into())
     }
 }
 
-impl From<Shortage> for StoreError {
-    fn from(shortage: Shortage) -> Self {
+impl From<DiskShortage> for StoreError {
+    fn from(shortage: DiskShortage) -> Self {
         Reason::DiskFull.caused_by(shortage)
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Shortage {
+pub enum DiskShortage {
     /// Free space is below the floor. Deletes are still taken.
     #[error(
-        "free disk space is below {floor_bytes} bytes; delete keys or make room on the disk. Deletes are still taken"
+        "free disk space is below {min_free_bytes} bytes; delete keys or make room on the disk. Deletes are still taken"
     )]
-    Space { floor_bytes: u64 },
+    Space { min_free_bytes: u64 },
     /// The file system can hardly hold another file. Deletes are still taken.
     #[error(
         "the file system has {free} free inodes left; remove small files from it. Deletes are still taken"
@@ -113,7 +113,7 @@ pub enum Shortage {
     #[error(
         "the store can't write to its disk ({0}); make room, raise the quota or limit, or mend the rights of its files, and writes are taken again by themselves"
     )]
-    Refused(String),
+    WriteDenied(String),
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -123,12 +123,12 @@ pub enum EngineError {
     WouldBlock,
     /// The memory for requests in flight is used up.
     #[error("the memory for requests in flight is used up")]
-    NoRoom,
+    OutOfMemory,
     /// The values of one read are more than an answer may hold.
     #[error("the values are larger than {limit} bytes together")]
     TooLarge { limit: u64 },
     #[error("stored data is damaged: {0}")]
-    Damaged(String),
+    Corrupt(String),
     #[error("reading failed: {0}")]
     Read(String),
     /// The changes after this place are not kept any more, or the place is of another store.
@@ -139,7 +139,7 @@ pub enum EngineError {
     NoSpace(String),
     /// Another node orders the writes now. Nothing was written, and nothing can be by this writer.
     #[error("this node does not lead the cluster any more")]
-    Deposed,
+    NotLeader,
     /// A write or sync failed.
     #[error("writing failed: {0}")]
     Write(String),
@@ -149,7 +149,7 @@ impl From<std::io::Error> for EngineError {
     fn from(error: std::io::Error) -> Self {
         // Bytes that were read and are wrong; any other error tells nothing of them.
         if error.kind() == std::io::ErrorKind::InvalidData {
-            Self::Damaged(error.to_string())
+            Self::Corrupt(error.to_string())
         } else {
             Self::Read(error.to_string())
         }
@@ -158,7 +158,7 @@ impl From<std::io::Error> for EngineError {
 
 impl From<DecodeError> for EngineError {
     fn from(error: DecodeError) -> Self {
-        Self::Damaged(error.to_string())
+        Self::Corrupt(error.to_string())
     }
 }
 
@@ -166,13 +166,13 @@ impl From<EngineError> for StoreError {
     fn from(error: EngineError) -> Self {
         match error {
             EngineError::WouldBlock => Self::Read(error.to_string()),
-            EngineError::NoRoom => Reason::MemoryFull.into(),
+            EngineError::OutOfMemory => Reason::MemoryFull.into(),
             EngineError::TooLarge { limit } => Self::TooLarge { limit },
-            EngineError::Damaged(detail) => Self::Damaged(detail),
+            EngineError::Corrupt(detail) => Self::Corrupt(detail),
             EngineError::Read(detail) => Self::Read(detail),
             EngineError::Purged => Self::Purged,
-            EngineError::NoSpace(reason) => Shortage::Refused(reason).into(),
-            EngineError::Deposed => Reason::NoLeader.into(),
+            EngineError::NoSpace(reason) => DiskShortage::WriteDenied(reason).into(),
+            EngineError::NotLeader => Reason::NoLeader.into(),
             EngineError::Write(detail) => Reason::StoreFailed.outcome_unknown(detail),
         }
     }
@@ -190,28 +190,28 @@ pub enum OpenError {
     Unusable { path: PathBuf, reason: String },
     /// The system does not let this process use a file. The data may well be sound.
     #[error(
-        "{file} can't be used: it belongs to {owner}, and this runs as {user}. No damage was found; {cure}"
+        "{file} can't be used: it belongs to {owner}, and this runs as {user}. No damage was found; {remedy}"
     )]
-    NotPermitted { file: PathBuf, owner: String, user: String, cure: String },
+    NotPermitted { file: PathBuf, owner: String, user: String, remedy: String },
     #[error(
         "{0} holds files, but not a kvstore data directory; choose an empty or a new directory with --data-dir"
     )]
-    NotOurs(PathBuf),
+    NotADataDir(PathBuf),
     #[error("{0} holds data already; choose an empty or a new directory with --data-dir")]
-    HoldsData(PathBuf),
+    NotEmpty(PathBuf),
     #[error(
-        "the data directory {path} has format {found}; this version reads up to {known}: use a newer kvstore"
+        "the data directory {path} has format {found}; this version reads up to {supported}: use a newer kvstore"
     )]
-    Newer { path: PathBuf, found: u32, known: u32 },
+    Newer { path: PathBuf, found: u32, supported: u32 },
     #[error(
         "the disk has no room for a start: {0}. Nothing is lost; make room on it, or raise the quota, and start again"
     )]
-    Full(String),
+    DiskFull(String),
     /// The data is damaged in a way that must not be passed over.
     #[error(
         "the data is damaged: {0}; restore a backup, or move the directory aside to start empty"
     )]
-    Damaged(String),
+    Corrupt(String),
     /// What was stored may not all be there. The text says what is missing and what to do.
     #[error("{0}")]
     Incomplete(String),

@@ -29,38 +29,38 @@ impl Default for CommitterMetrics {
 }
 
 impl CommitterMetrics {
-    pub fn queued(&self, change: f64) {
+    pub fn adjust_queue_len(&self, change: f64) {
         self.queue.increment(change);
     }
 
     /// Counts a batch as waiting for its outcome until this is dropped.
-    pub fn waiting(&self) -> Waiting<'_> {
-        self.queued(1.0);
-        Waiting(self)
+    pub fn track_queued(&self) -> QueuedBatchGuard<'_> {
+        self.adjust_queue_len(1.0);
+        QueuedBatchGuard(self)
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a group holds a few thousand batches at most")]
-    pub fn group(&self, batches: usize) {
+    pub fn record_group(&self, batches: usize) {
         self.groups.increment(1);
         self.batches.increment(batches as u64);
         self.group_size.record(batches as f64);
     }
 }
 
-pub fn reclaimed(entries: usize) {
+pub fn record_reclaimed(entries: usize) {
     counter!("kvstore_reclaimed_entries_total").increment(entries as u64);
 }
 
-pub struct Waiting<'a>(&'a CommitterMetrics);
+pub struct QueuedBatchGuard<'a>(&'a CommitterMetrics);
 
-impl Drop for Waiting<'_> {
+impl Drop for QueuedBatchGuard<'_> {
     fn drop(&mut self) {
-        self.0.queued(-1.0);
+        self.0.adjust_queue_len(-1.0);
     }
 }
 
 /// The last values of what is counted.
-static COUNTED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
+static LAST_COUNTS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
 /// Publishes an engine's figures under `kvstore_<name>`: those named `_total` as counters, which go on where the engine is opened again
 /// and begins at 0.
@@ -70,12 +70,13 @@ static COUNTED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new())
     reason = "counts are whole, and below 2^53"
 )]
 pub fn publish(stats: Vec<(&'static str, f64)>) {
-    let mut counted = COUNTED.lock();
+    let mut last_counts = LAST_COUNTS.lock();
     for (name, value) in stats {
         let full_name = format!("kvstore_{name}");
         if name.ends_with("_total") {
             let value = value as u64;
-            let before = counted.insert(name, value).filter(|before| *before <= value).unwrap_or(0);
+            let before =
+                last_counts.insert(name, value).filter(|before| *before <= value).unwrap_or(0);
             counter!(full_name).increment(value - before);
         } else {
             gauge!(full_name).set(value);

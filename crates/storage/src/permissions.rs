@@ -15,7 +15,7 @@ use rustix::{
 use crate::error::OpenError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum AccessPurpose {
     Read,
     /// Files are replaced and made, so their directories are written to.
     Serve,
@@ -26,57 +26,57 @@ pub enum Purpose {
 pub fn check(
     root: &Path,
     names: impl IntoIterator<Item = impl AsRef<Path>>,
-    purpose: Purpose,
+    purpose: AccessPurpose,
 ) -> Result<(), OpenError> {
     if fs::metadata(root).is_err() {
         // Whoever makes or opens it tells why.
         return Ok(());
     }
-    let refused = if is_refused(root, purpose) {
+    let denied = if is_denied(root, purpose) {
         Some(root.to_owned())
     } else {
-        names.into_iter().find_map(|name| first_refused(&root.join(name), purpose))
+        names.into_iter().find_map(|name| find_denied(&root.join(name), purpose))
     };
-    refused.map_or(Ok(()), |file| Err(refusal(root, file)))
+    denied.map_or(Ok(()), |file| Err(permission_error(root, file)))
 }
 
-fn first_refused(path: &Path, purpose: Purpose) -> Option<PathBuf> {
-    if is_refused(path, purpose) {
+fn find_denied(path: &Path, purpose: AccessPurpose) -> Option<PathBuf> {
+    if is_denied(path, purpose) {
         return Some(path.to_owned());
     }
     // What can't be listed for another reason is told by those who need it.
     let files = path.is_dir().then(|| fs::read_dir(path).ok())??;
-    files.flatten().find_map(|file| first_refused(&file.path(), purpose))
+    files.flatten().find_map(|file| find_denied(&file.path(), purpose))
 }
 
-fn is_refused(path: &Path, purpose: Purpose) -> bool {
+fn is_denied(path: &Path, purpose: AccessPurpose) -> bool {
     let access = match (path.is_dir(), purpose) {
         (false, _) => Access::READ_OK,
-        (true, Purpose::Read) => Access::READ_OK | Access::EXEC_OK,
-        (true, Purpose::Serve) => Access::READ_OK | Access::EXEC_OK | Access::WRITE_OK,
+        (true, AccessPurpose::Read) => Access::READ_OK | Access::EXEC_OK,
+        (true, AccessPurpose::Serve) => Access::READ_OK | Access::EXEC_OK | Access::WRITE_OK,
     };
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
 }
 
 /// Gives what root made in a directory of another user to that user, who could not use it otherwise.
-pub fn give_to_owner(root: &Path) -> io::Result<()> {
+pub fn chown_to_dir_owner(root: &Path) -> io::Result<()> {
     let owner = fs::metadata(root)?;
-    if !geteuid().is_root() || owner.uid() == 0 { Ok(()) } else { give(root, &owner) }
+    if !geteuid().is_root() || owner.uid() == 0 { Ok(()) } else { chown_recursively(root, &owner) }
 }
 
-fn give(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
+fn chown_recursively(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
     for file in fs::read_dir(dir)? {
         let file = file?;
         lchown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
         if file.file_type()?.is_dir() {
-            give(&file.path(), owner)?;
+            chown_recursively(&file.path(), owner)?;
         }
     }
     Ok(())
 }
 
 /// What to say of a file or directory that the system does not let this process use.
-pub fn refusal(root: &Path, file: PathBuf) -> OpenError {
+pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
     let (owner, user) =
         (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
@@ -84,20 +84,20 @@ pub fn refusal(root: &Path, file: PathBuf) -> OpenError {
         file,
         owner: name(&users, owner),
         user: name(&users, user),
-        cure: cure(&users, root, owner, user),
+        remedy: remedy(&users, root, owner, user),
     }
 }
 
 /// The command that gives the files to the one who needs them. Nobody is advised to serve as root.
-fn cure(users: &str, root: &Path, owner: u32, user: u32) -> String {
-    let shown = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
-    let shown = shown.display();
+fn remedy(users: &str, root: &Path, owner: u32, user: u32) -> String {
+    let dir = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
+    let dir = dir.display();
     if owner == user {
-        return format!("run chmod -R u+rwX '{shown}'");
+        return format!("run chmod -R u+rwX '{dir}'");
     }
     // `name:` stands for the group of that user too, and needs a name.
-    let taker = login(users, user).map_or_else(|| user.to_string(), |name| format!("{name}:"));
-    let command = format!("run as root: chown -R {taker} '{shown}'");
+    let new_owner = login(users, user).map_or_else(|| user.to_string(), |name| format!("{name}:"));
+    let command = format!("run as root: chown -R {new_owner} '{dir}'");
     if owner == 0 { command } else { format!("run this as {}, or {command}", name(users, owner)) }
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cure_gives_the_files_to_the_user_who_serves() {
+    fn remedy_gives_the_server_user_access_to_the_files() {
         let users = "root:x:0:0:root:/root:/bin/bash\nkvstore:x:998:997::/var/lib/kvstore:/usr/sbin/nologin\n";
         for (owner, user, expected) in [
             (0, 998, "run as root: chown -R kvstore: '/data'"),
@@ -129,7 +129,7 @@ mod tests {
             (10_002, 998, "run this as user 10002, or run as root: chown -R kvstore: '/data'"),
             (998, 998, "run chmod -R u+rwX '/data'"),
         ] {
-            assert_eq!(cure(users, Path::new("/data"), owner, user), expected, "{owner}, {user}");
+            assert_eq!(remedy(users, Path::new("/data"), owner, user), expected, "{owner}, {user}");
         }
     }
 }

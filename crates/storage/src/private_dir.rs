@@ -16,7 +16,7 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Takes the rights of all other users away from a directory that is there already. Those of its group stay: somebody chose them.
-pub fn shut_out_others(dir: &Path) {
+pub fn remove_world_access(dir: &Path) {
     let Ok(found) = fs::metadata(dir) else { return };
     let mode = found.permissions().mode() & 0o7777;
     if mode & OTHERS == 0 {

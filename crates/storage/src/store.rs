@@ -11,16 +11,16 @@ use kvstore_types::{
 
 use crate::{
     ArchiveSource, ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint,
-    budget::Held, error::StoreError,
+    budget::Reserved, error::StoreError,
 };
 
 /// Where another system keeps the data, it tells of changes too.
-pub const NO_CHANGES: StoreError = StoreError::NotSupported(
+pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported(
     "only the embedded store tells of changes; PostgreSQL has LISTEN and logical replication",
 );
 
 /// Takes the value of a key, or its absence, and says whether it wants the next one.
-pub type ShowValue<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
+pub type ValueVisitor<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
 
 /// A key-value store that keeps the [`contract`](crate::contract).
 ///
@@ -40,7 +40,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError>;
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError>;
 
     /// Reads keys in their order, each at a moment no earlier than the one before, and shows each value until `show` says `false`. It may
     /// end early, after one key at least. A store with an entry cache copies nothing but what `show` does.
@@ -51,11 +51,11 @@ pub trait Store: Send + Sync + 'static {
         &self,
         keys: &[&str],
         consistency: Consistency,
-        show: &mut ShowValue<'_>,
+        visit: &mut ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
         let keys: Vec<Key> = keys.iter().map_while(|key| Key::new(key).ok()).collect();
         let Some(first) = keys.first() else {
-            show(None);
+            visit(None);
             return Ok(());
         };
         if keys.len() > 1
@@ -64,9 +64,9 @@ pub trait Store: Send + Sync + 'static {
             let _ = entries
                 .value
                 .iter()
-                .all(|entry| show(entry.as_ref().and_then(|entry| entry.value.as_ref())));
+                .all(|entry| visit(entry.as_ref().and_then(|entry| entry.value.as_ref())));
         } else {
-            show(
+            visit(
                 self.read(first, Projection::Full, consistency)
                     .await?
                     .and_then(|entry| entry.value)
@@ -86,7 +86,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Held<Page>, StoreError>;
+    ) -> Result<Reserved<Page>, StoreError>;
 
     /// Applies a batch, and answers once its outcome is durable. Dropping the future withdraws a batch that is still waiting;
     /// one that was taken goes on.
@@ -118,7 +118,7 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// [`StoreError::NotSupported`] where the store keeps no changes.
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        Err(NO_CHANGES)
+        Err(NO_CHANGE_FEED)
     }
 
     /// Reads the changes after a place, in the order of their commits (C30). Where there are none yet, waits for them for as long as this.
@@ -129,8 +129,8 @@ pub trait Store: Send + Sync + 'static {
         &self,
         _query: FeedQuery,
         _wait: Duration,
-    ) -> Result<Held<FeedPage>, StoreError> {
-        Err(NO_CHANGES)
+    ) -> Result<Reserved<FeedPage>, StoreError> {
+        Err(NO_CHANGE_FEED)
     }
 
     /// Changes which nodes hold the data together.

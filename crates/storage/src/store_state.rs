@@ -10,7 +10,7 @@ pub enum StoreState {
     /// It reads; a write has been under way for so long that others are refused until it ends.
     Stalled,
     /// It reads what is sound; writes are refused since damage was found in the background.
-    Damaged,
+    Corrupt,
     /// It reads; what keeps the data takes no writes.
     ReadOnly,
     /// What keeps the data can't be reached; it may come back.
@@ -24,21 +24,21 @@ pub enum StoreState {
 impl StoreState {
     #[rustfmt::skip]
     const ALL: [Self; 8] = [
-        Self::Ready, Self::DiskFull, Self::Stalled, Self::Damaged, Self::ReadOnly, Self::Unreachable, Self::Stopping, Self::Failed,
+        Self::Ready, Self::DiskFull, Self::Stalled, Self::Corrupt, Self::ReadOnly, Self::Unreachable, Self::Stopping, Self::Failed,
     ];
 
     /// Whether it reads. Whoever asks it for a write is told whether it takes that.
     #[must_use]
-    pub const fn reads(self) -> bool {
+    pub const fn serves_reads(self) -> bool {
         matches!(
             self,
-            Self::Ready | Self::DiskFull | Self::Stalled | Self::Damaged | Self::ReadOnly
+            Self::Ready | Self::DiskFull | Self::Stalled | Self::Corrupt | Self::ReadOnly
         )
     }
 
     /// The state of this name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.as_str() == name)
     }
 
@@ -49,7 +49,7 @@ impl StoreState {
             Self::Ready => "ready",
             Self::DiskFull => "disk_full",
             Self::Stalled => "stalled",
-            Self::Damaged => "damaged",
+            Self::Corrupt => "damaged",
             Self::ReadOnly => "read_only",
             Self::Unreachable => "unreachable",
             Self::Stopping => "stopping",

@@ -1,8 +1,9 @@
-//! `AnyCertificate`: TLS with any certificate, for the modes of libpq that check none. It keeps out who listens, not who pretends to be the
-//! server.
+//! `AcceptAnyCertificate`: TLS with any certificate, for the modes of libpq that check none. It
+//! keeps out who listens, not who pretends to be the server.
 //!
-//! The server still proves that it has the certificate's key: channel binding rests on that. So the key alone is read, also from
-//! certificates of X.509 version 1, which rustls refuses and PostgreSQL's manual makes.
+//! The server still proves that it has the certificate's key: channel binding rests on that. So the
+//! key alone is read, also from certificates of X.509 version 1, which rustls refuses and
+//! PostgreSQL's manual makes.
 
 use std::sync::Arc;
 
@@ -25,18 +26,18 @@ use crate::provider;
 /// It has its own signature checks because the shared ones reject X.509 version 1 certificates.
 #[must_use]
 pub fn any_certificate_verifier() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(AnyCertificate(provider()))
+    Arc::new(AcceptAnyCertificate(provider()))
 }
 
 #[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
 fn key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoOwned, Error> {
     let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
     Ok(parsed.tbs_certificate.subject_public_key_info)
 }
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -55,7 +56,7 @@ impl ServerCertVerifier for AnyCertificate {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = key(certificate)?;
-        let kind = key.algorithm.to_der().map_err(|_| CertificateError::BadEncoding)?;
+        let key_algorithm = key.algorithm.to_der().map_err(|_| CertificateError::BadEncoding)?;
         let known = self
             .0
             .signature_verification_algorithms
@@ -63,11 +64,12 @@ impl ServerCertVerifier for AnyCertificate {
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
         // Its identifier is what a DER sequence holds, without the two bytes of its head.
-        let fitting = known
-            .flat_map(|(_, algorithms)| *algorithms)
-            .find(|one| kind.get(2..) == Some(one.public_key_alg_id().as_ref()));
-        let is_valid = fitting.is_some_and(|one| {
-            one.verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature())
+        let matching = known.flat_map(|(_, algorithms)| *algorithms).find(|algorithm| {
+            key_algorithm.get(2..) == Some(algorithm.public_key_alg_id().as_ref())
+        });
+        let is_valid = matching.is_some_and(|algorithm| {
+            algorithm
+                .verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature())
                 .is_ok()
         });
         if is_valid {

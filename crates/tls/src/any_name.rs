@@ -16,14 +16,14 @@ use crate::policy::{CertificatePolicy, with_policy};
 /// Returns a verifier that accepts the same certificates as `authorities`, for any host name.
 #[must_use]
 pub fn any_name_verifier(authorities: Arc<WebPkiServerVerifier>) -> Arc<dyn ServerCertVerifier> {
-    with_policy(AnyName(authorities))
+    with_policy(IgnoreHostName(authorities))
 }
 
 /// Takes any name. The name is what is looked at last, so a certificate that is wrong in two ways is refused for the other.
 #[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
+struct IgnoreHostName(Arc<WebPkiServerVerifier>);
 
-impl CertificatePolicy for AnyName {
+impl CertificatePolicy for IgnoreHostName {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

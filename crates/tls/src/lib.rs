@@ -3,7 +3,7 @@
 
 mod any_certificate;
 mod any_name;
-mod known_certificate;
+mod pinned_certificate;
 mod policy;
 mod subject;
 mod verifier;
@@ -18,8 +18,8 @@ use rustls::{
 
 pub use any_certificate::any_certificate_verifier;
 pub use any_name::any_name_verifier;
-pub use known_certificate::{config as known_certificate_config, unverified as unverified_config};
-pub use verifier::{Trust, client_config, config_without_authorities, verifier};
+pub use pinned_certificate::{config as known_certificate_config, unverified as unverified_config};
+pub use verifier::{TrustSource, client_config, config_without_roots, verifier};
 
 /// The one provider.
 #[must_use]
@@ -31,17 +31,17 @@ pub fn provider() -> Arc<CryptoProvider> {
 ///
 /// # Errors
 /// One sentence that names the file.
-pub fn roots_of_file(path: &Path) -> Result<RootCertStore, String> {
-    roots_of(&certificates_of_file(path)?, path)
+pub fn load_roots_from_file(path: &Path) -> Result<RootCertStore, String> {
+    build_root_store(&load_certificates(path)?, path)
 }
 
 /// A PEM file with the certificates of authorities, which can be used.
 ///
 /// # Errors
-/// As for [`roots_of_file`].
-pub fn pem_of_file(path: &Path) -> Result<Vec<u8>, String> {
-    roots_of_file(path)?;
-    read_pem(path).map_err(|error| unusable(path, &error))
+/// As for [`load_roots_from_file`].
+pub fn read_ca_pem(path: &Path) -> Result<Vec<u8>, String> {
+    load_roots_from_file(path)?;
+    read_pem(path).map_err(|error| load_error(path, &error))
 }
 
 /// A PEM file without the byte order marks of the files that it was joined from: each would hide the line `-----BEGIN` behind it.
@@ -52,25 +52,25 @@ pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     Ok(String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', "").into_bytes())
 }
 
-fn certificates_of_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = read_pem(path).map_err(|error| unusable(path, &error))?;
+fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let pem = read_pem(path).map_err(|error| load_error(path, &error))?;
     CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
-        .map_err(|error| unusable(path, &error))
+        .map_err(|error| load_error(path, &error))
 }
 
-fn roots_of(
+fn build_root_store(
     certificates: &[CertificateDer<'static>],
     path: &Path,
 ) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
-        roots.add(certificate.clone()).map_err(|error| unusable(path, &error))?;
+        roots.add(certificate.clone()).map_err(|error| load_error(path, &error))?;
     }
-    if roots.is_empty() { Err(unusable(path, &"the file holds none")) } else { Ok(roots) }
+    if roots.is_empty() { Err(load_error(path, &"the file holds none")) } else { Ok(roots) }
 }
 
-fn unusable(path: &Path, reason: &dyn std::fmt::Display) -> String {
+fn load_error(path: &Path, reason: &dyn std::fmt::Display) -> String {
     format!("the certificates in {} can't be used: {reason}", path.display())
 }
 
@@ -78,7 +78,7 @@ fn unusable(path: &Path, reason: &dyn std::fmt::Display) -> String {
 ///
 /// # Errors
 /// There is none.
-pub fn roots_of_system() -> Result<RootCertStore, String> {
+pub fn load_system_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
@@ -93,7 +93,7 @@ pub fn roots_of_system() -> Result<RootCertStore, String> {
 
 /// What TLS itself found wrong, if that is the cause of an error.
 #[must_use]
-pub fn fault<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(fault) = error.downcast_ref::<rustls::Error>() {
@@ -101,11 +101,11 @@ pub fn fault<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
         }
         // The redis crate shares its causes.
         if let Some(shared) = error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
-            return fault(&**shared);
+            return tls_error(&**shared);
         }
         // What an I/O error holds is not its source, but its source's source is that one's. It may hold another I/O error.
-        if let Some(held) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-            return fault(held);
+        if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            return tls_error(inner);
         }
         cause = error.source();
     }
@@ -114,8 +114,8 @@ pub fn fault<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
 
 /// Says what is wrong with the certificate of a server, and what to give.
 #[must_use]
-pub fn told(fault: &rustls::Error, server: &str, roots: &str) -> String {
-    match fault {
+pub fn explain_error(tls_error: &rustls::Error, server: &str, roots: &str) -> String {
+    match tls_error {
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
@@ -158,6 +158,6 @@ pub fn told(fault: &rustls::Error, server: &str, roots: &str) -> String {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             format!("{server} speaks no TLS there")
         }
-        fault => format!("TLS with {server} fails: {fault}"),
+        tls_error => format!("TLS with {server} fails: {tls_error}"),
     }
 }

@@ -17,15 +17,15 @@ use rustls::{
 };
 
 use crate::{
-    certificates_of_file,
+    build_root_store, load_certificates, load_system_roots,
     policy::{CertificatePolicy, with_policy},
-    provider, roots_of, roots_of_system,
+    provider,
     subject::common_name,
 };
 
 /// Whose certificates are trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust<'a> {
+pub enum TrustSource<'a> {
     /// Those of the authorities of this machine.
     System,
     /// Those in a PEM file, and those of the authorities in it.
@@ -38,7 +38,7 @@ pub enum Trust<'a> {
 ///
 /// # Errors
 /// One sentence: the trusted certificates can't be used.
-pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig, String> {
+pub fn client_config(trust: TrustSource<'_>) -> Result<ClientConfig, String> {
     let builder =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
@@ -49,7 +49,7 @@ pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig, String> {
 ///
 /// # Errors
 /// One sentence.
-pub fn config_without_authorities() -> Result<ClientConfig, String> {
+pub fn config_without_roots() -> Result<ClientConfig, String> {
     let builder =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
@@ -60,35 +60,34 @@ pub fn config_without_authorities() -> Result<ClientConfig, String> {
 ///
 /// # Errors
 /// One sentence: the trusted certificates can't be used.
-pub fn verifier(trust: Trust<'_>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let (trusted, roots) = match trust {
-        Trust::System => (Vec::new(), roots_of_system()?),
-        Trust::File(path) | Trust::SystemAndFile(path) => {
-            let trusted = certificates_of_file(path)?;
-            let mut roots = roots_of(&trusted, path)?;
-            if matches!(trust, Trust::SystemAndFile(_)) {
+        TrustSource::System => (Vec::new(), load_system_roots()?),
+        TrustSource::File(path) | TrustSource::SystemAndFile(path) => {
+            let trusted = load_certificates(path)?;
+            let mut roots = build_root_store(&trusted, path)?;
+            if matches!(trust, TrustSource::SystemAndFile(_)) {
                 // A machine that trusts no authority still has the file.
                 roots
                     .roots
-                    .extend(roots_of_system().map(|system| system.roots).unwrap_or_default());
+                    .extend(load_system_roots().map(|system| system.roots).unwrap_or_default());
             }
             (trusted, roots)
         }
     };
-    let by_authority =
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-    let by_authority =
-        by_authority.map_err(|error| format!("the trusted certificates can't be used: {error}"))?;
-    Ok(with_policy(Verifier { by_authority, trusted }))
+    let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+    let webpki =
+        webpki.map_err(|error| format!("the trusted certificates can't be used: {error}"))?;
+    Ok(with_policy(CertificateVerifier { webpki, trusted }))
 }
 
 #[derive(Debug)]
-struct Verifier {
-    by_authority: Arc<WebPkiServerVerifier>,
+struct CertificateVerifier {
+    webpki: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 }
 
-impl CertificatePolicy for Verifier {
+impl CertificatePolicy for CertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -97,19 +96,18 @@ impl CertificatePolicy for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let refused =
-            match self.by_authority.verify_server_cert(certificate, chain, name, ocsp, now) {
-                Err(Error::InvalidCertificate(refused)) => refused,
-                verified => return verified,
-            };
+        let rejection = match self.webpki.verify_server_cert(certificate, chain, name, ocsp, now) {
+            Err(Error::InvalidCertificate(rejection)) => rejection,
+            verified => return verified,
+        };
         // Times are looked at first, and the name last.
-        match refused {
+        match rejection {
             CertificateError::UnknownIssuer
             | CertificateError::Other(_)
             | CertificateError::NotValidForNameContext { .. }
                 if self.trusted.contains(certificate) =>
             {
-                is_named(certificate, name)
+                verify_name(certificate, name)
             }
             // That it is an authority's matters less than that nobody trusts it.
             CertificateError::Other(error)
@@ -117,13 +115,13 @@ impl CertificatePolicy for Verifier {
             {
                 Err(CertificateError::UnknownIssuer.into())
             }
-            refused => Err(refused.into()),
+            rejection => Err(rejection.into()),
         }
     }
 }
 
 /// Whether a certificate is for this name: by its alternative names or, where it has none, by the common name of its subject.
-fn is_named(
+fn verify_name(
     certificate: &CertificateDer<'_>,
     name: &ServerName<'_>,
 ) -> Result<ServerCertVerified, Error> {
@@ -141,7 +139,7 @@ fn is_named(
             }
             .into()),
         },
-        named => named.map(|()| ServerCertVerified::assertion()),
+        result => result.map(|()| ServerCertVerified::assertion()),
     }
 }
 
@@ -153,17 +151,17 @@ mod tests {
     use super::*;
 
     /// A certificate as `openssl req -x509` makes it, and a file with it.
-    fn self_signed(name: &str, ends_in: i32) -> (CertificateDer<'static>, TempDir) {
+    fn self_signed(name: &str, expiry_year: i32) -> (CertificateDer<'static>, TempDir) {
         let mut parameters = CertificateParams::new(Vec::new()).expect("no alternative names");
         parameters.distinguished_name.push(DnType::OrganizationName, "o".repeat(200));
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        parameters.not_after = date_time_ymd(ends_in, 1, 1);
+        parameters.not_after = date_time_ymd(expiry_year, 1, 1);
         let certificate =
             parameters.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
-        let folder = TempDir::new().expect("a folder");
-        std::fs::write(folder.path().join("cert.pem"), certificate.pem()).expect("a file");
-        (certificate.der().clone(), folder)
+        let directory = TempDir::new().expect("a folder");
+        std::fs::write(directory.path().join("cert.pem"), certificate.pem()).expect("a file");
+        (certificate.der().clone(), directory)
     }
 
     fn verified(
@@ -173,8 +171,8 @@ mod tests {
     ) -> Result<(), CertificateError> {
         let name = ServerName::try_from(name).expect("a name");
         for trust in [
-            Trust::File(&trusted.path().join("cert.pem")),
-            Trust::SystemAndFile(&trusted.path().join("cert.pem")),
+            TrustSource::File(&trusted.path().join("cert.pem")),
+            TrustSource::SystemAndFile(&trusted.path().join("cert.pem")),
         ] {
             match verifier(trust).expect("certificates").verify_server_cert(
                 certificate,
@@ -184,7 +182,7 @@ mod tests {
                 UnixTime::now(),
             ) {
                 Ok(_) => {}
-                Err(Error::InvalidCertificate(refused)) => return Err(refused),
+                Err(Error::InvalidCertificate(rejection)) => return Err(rejection),
                 Err(other) => panic!("{other}"),
             }
         }
@@ -192,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_in_the_trusted_file_is_a_servers_by_its_name_and_in_its_time() {
+    fn trusted_self_signed_certificate_needs_valid_name_and_dates() {
         let (certificate, file) = self_signed("kv.example.org", 4096);
         assert_eq!(verified(&certificate, &file, "KV.example.org"), Ok(()));
         for name in ["example.org", "a.kv.example.org", "127.0.0.1"] {
@@ -204,11 +202,11 @@ mod tests {
                 "{name}"
             );
         }
-        let (by_address, its_file) = self_signed("127.0.0.1", 4096);
-        assert_eq!(verified(&by_address, &its_file, "127.0.0.1"), Ok(()));
-        let (expired, its_file) = self_signed("kv.example.org", 2001);
+        let (by_address, ca_file) = self_signed("127.0.0.1", 4096);
+        assert_eq!(verified(&by_address, &ca_file, "127.0.0.1"), Ok(()));
+        let (expired, ca_file) = self_signed("kv.example.org", 2001);
         assert!(matches!(
-            verified(&expired, &its_file, "kv.example.org"),
+            verified(&expired, &ca_file, "kv.example.org"),
             Err(CertificateError::ExpiredContext { .. })
         ));
         let (_, other_file) = self_signed("kv.example.org", 4096);

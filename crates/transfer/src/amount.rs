@@ -7,7 +7,7 @@ use std::sync::{
 
 /// What was moved so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Amount {
+pub struct ProgressAmount {
     /// Entries, or whatever [`Items`] says.
     pub entries: u64,
     pub bytes: u64,
@@ -15,42 +15,44 @@ pub struct Amount {
 
 /// What is counted beside bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Items {
+pub enum ProgressUnit {
     Entries,
     Records,
-    Nothing,
+    BytesOnly,
 }
 
-impl Items {
+impl ProgressUnit {
     pub const fn name(self) -> Option<&'static str> {
         match self {
             Self::Entries => Some("entries"),
             Self::Records => Some("records"),
-            Self::Nothing => None,
+            Self::BytesOnly => None,
         }
     }
 }
 
 /// How much there is to move, as far as that is known: the time left is told from it.
 #[derive(Debug, Clone)]
-pub enum Total {
+pub enum ProgressTotal {
     Bytes(u64),
     /// As many keys as the source counted when it was asked, and how many of them were looked at.
     Keys {
-        about: u64,
+        estimate: u64,
         seen: Arc<AtomicU64>,
     },
     Items(u64),
     Unknown,
 }
 
-impl Total {
+impl ProgressTotal {
     /// How many bytes, keys or items are done, and how many there are.
-    pub fn done(&self, amount: Amount) -> Option<(u64, u64)> {
+    pub fn completed_and_total(&self, amount: ProgressAmount) -> Option<(u64, u64)> {
         match self {
             Self::Bytes(bytes) => Some((amount.bytes, *bytes)),
             // The source may have grown, or have given a key twice.
-            Self::Keys { about, seen } => Some((seen.load(Ordering::Relaxed).min(*about), *about)),
+            Self::Keys { estimate, seen } => {
+                Some((seen.load(Ordering::Relaxed).min(*estimate), *estimate))
+            }
             Self::Items(items) => Some((amount.entries, (*items).max(amount.entries))),
             Self::Unknown => None,
         }

@@ -38,7 +38,7 @@ impl Compression {
     }
 
     /// By the extension of a file's name.
-    pub(crate) fn of_path(path: &Path) -> Self {
+    pub(crate) fn from_path(path: &Path) -> Self {
         let extension = path.extension().map(|extension| extension.to_ascii_lowercase());
         match extension.as_deref().and_then(|extension| extension.to_str()) {
             Some("gz" | "gzip") => Self::Gzip,
@@ -48,7 +48,7 @@ impl Compression {
     }
 
     /// By the first bytes. No text begins with these.
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Self {
+    pub(crate) fn from_magic_bytes(bytes: &[u8]) -> Self {
         match bytes {
             [0x1f, 0x8b, ..] => Self::Gzip,
             [0x28, 0xb5, 0x2f, 0xfd, ..] => Self::Zstd,
@@ -72,7 +72,7 @@ impl Compression {
     }
 
     /// A whole of its own: a gzip member or a zstd frame. Such that follow each other are one file, so it can be cut between them.
-    pub(crate) fn pack(self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) fn compress(self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match self {
             Self::None => Ok(bytes.to_vec()),
             Self::Gzip => {
@@ -86,9 +86,9 @@ impl Compression {
                     .set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL))
                     .map_err(zstd_error)?;
                 context.set_parameter(CParameter::ChecksumFlag(true)).map_err(zstd_error)?;
-                let mut packed = Vec::with_capacity(zstd_safe::compress_bound(bytes.len()));
-                context.compress2(&mut packed, bytes).map_err(zstd_error)?;
-                Ok(packed)
+                let mut compressed = Vec::with_capacity(zstd_safe::compress_bound(bytes.len()));
+                context.compress2(&mut compressed, bytes).map_err(zstd_error)?;
+                Ok(compressed)
             }
         }
     }
@@ -99,8 +99,8 @@ struct GzipReader<R>(MultiGzDecoder<R>);
 impl<R: BufRead> Read for GzipReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         self.0.read(out).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => cut_off("gzip"),
-            io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => damaged("gzip", &error),
+            io::ErrorKind::UnexpectedEof => truncated("gzip"),
+            io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => corrupt("gzip", &error),
             _ => error,
         })
     }
@@ -130,86 +130,91 @@ impl<R: BufRead> Read for ZstdReader<R> {
             }
             let mut source = InBuffer::around(input);
             let mut target = OutBuffer::around(out);
-            let left =
+            let remaining_hint =
                 self.context.decompress_stream(&mut target, &mut source).map_err(zstd_error)?;
             let (read, written) = (source.pos(), target.pos());
             self.inner.consume(read);
             // 0 means that a frame ended here, and all of it was given out.
-            self.in_frame = left != 0;
+            self.in_frame = remaining_hint != 0;
             if written > 0 || out.is_empty() {
                 return Ok(written);
             }
             if at_end && self.in_frame {
-                return Err(cut_off("zstd"));
+                return Err(truncated("zstd"));
             }
         }
     }
 }
 
-fn cut_off(kind: &str) -> io::Error {
+fn truncated(kind: &str) -> io::Error {
     let text =
         format!("its {kind} data ends in the middle: the file is cut off; make or fetch it again");
     io::Error::new(io::ErrorKind::UnexpectedEof, text)
 }
 
-fn damaged(kind: &str, why: &impl std::fmt::Display) -> io::Error {
+fn corrupt(kind: &str, reason: &impl std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("its {kind} data is damaged ({why}); make or fetch it again"),
+        format!("its {kind} data is damaged ({reason}); make or fetch it again"),
     )
 }
 
 fn zstd_error(code: usize) -> io::Error {
-    damaged("zstd", &zstd_safe::get_error_name(code))
+    corrupt("zstd", &zstd_safe::get_error_name(code))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn packed(how: Compression, bytes: &[u8]) -> Vec<u8> {
-        how.pack(bytes).expect("it is packed")
+    fn compressed(compression: Compression, bytes: &[u8]) -> Vec<u8> {
+        compression.compress(bytes).expect("it is packed")
     }
 
-    fn unpacked(how: Compression, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    fn decompressed(compression: Compression, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        how.reader(Box::new(io::Cursor::new(bytes.to_vec())))?.read_to_end(&mut out)?;
+        compression.reader(Box::new(io::Cursor::new(bytes.to_vec())))?.read_to_end(&mut out)?;
         Ok(out)
     }
 
     #[test]
-    fn what_was_packed_comes_back_and_frames_follow_each_other() {
+    fn concatenated_frames_round_trip() {
         let bytes: Vec<u8> =
             (0..1_000_000_u32).map(|at| (at.wrapping_mul(at) >> 7) as u8).collect();
-        for how in [Compression::None, Compression::Gzip, Compression::Zstd] {
-            let twice = [packed(how, &bytes), packed(how, b""), packed(how, b"end")].concat();
+        for compression in [Compression::None, Compression::Gzip, Compression::Zstd] {
+            let concatenated = [
+                compressed(compression, &bytes),
+                compressed(compression, b""),
+                compressed(compression, b"end"),
+            ]
+            .concat();
             assert_eq!(
-                unpacked(how, &twice).expect("whole"),
+                decompressed(compression, &concatenated).expect("whole"),
                 [&bytes[..], b"end"].concat(),
-                "{how:?}"
+                "{compression:?}"
             );
         }
     }
 
     #[test]
-    fn what_is_cut_off_or_damaged_is_an_error() {
+    fn truncated_or_corrupt_input_is_an_error() {
         let bytes: Vec<u8> = (0..100_000_u32).map(|at| (at.wrapping_mul(at) >> 7) as u8).collect();
-        for how in [Compression::Gzip, Compression::Zstd] {
-            let whole = packed(how, &bytes);
-            assert_eq!(Compression::of_bytes(&whole), how);
-            for end in [1, 10, whole.len() / 2, whole.len() - 1] {
-                let error = unpacked(how, &whole[..end]).expect_err("it is cut off");
+        for compression in [Compression::Gzip, Compression::Zstd] {
+            let complete = compressed(compression, &bytes);
+            assert_eq!(Compression::from_magic_bytes(&complete), compression);
+            for end in [1, 10, complete.len() / 2, complete.len() - 1] {
+                let error = decompressed(compression, &complete[..end]).expect_err("it is cut off");
                 assert!(
                     error.to_string().contains("ends in the middle"),
-                    "{how:?} cut to {end} said {error}"
+                    "{compression:?} cut to {end} said {error}"
                 );
             }
-            let mut flipped = whole.clone();
-            flipped[whole.len() / 2] ^= 0x55;
-            let error = unpacked(how, &flipped).expect_err("it is damaged");
+            let mut flipped = complete.clone();
+            flipped[complete.len() / 2] ^= 0x55;
+            let error = decompressed(compression, &flipped).expect_err("it is damaged");
             assert!(
                 error.to_string().contains("damaged") || error.to_string().contains("middle"),
-                "{how:?} said {error}"
+                "{compression:?} said {error}"
             );
         }
     }

@@ -6,7 +6,9 @@ use std::fmt::Write as _;
 pub fn escape_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
-        if is_mark(character) || (character.is_control() && !character.is_ascii_whitespace()) {
+        if is_invisible_formatting(character)
+            || (character.is_control() && !character.is_ascii_whitespace())
+        {
             for unit in character.encode_utf16(&mut [0; 2]) {
                 // Writing to a String can't fail.
                 let _ = write!(text, "\\u{unit:04x}");
@@ -21,27 +23,29 @@ pub fn escape_json(json: &str) -> String {
 /// A message, which may name what others stored or sent: nothing in it steers a terminal. Its lines are kept, and so is what is
 /// escaped in it already.
 pub fn escape_for_terminal(message: &str) -> String {
-    escape_but(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'))
+    escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'))
 }
 
 /// Bytes as text of one line: control characters can't reach the terminal, and bytes that are not UTF-8 are still told apart.
 pub fn escape(bytes: &[u8]) -> String {
-    escape_but(bytes, |_| false)
+    escape_except(bytes, |_| false)
 }
 
 /// The same, with line breaks and tabs as they are.
 pub fn escape_lines(bytes: &[u8]) -> String {
-    escape_but(bytes, |character| matches!(character, '\n' | '\t'))
+    escape_except(bytes, |character| matches!(character, '\n' | '\t'))
 }
 
-fn escape_but(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
+fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
                 character if keep(character) => text.push(character),
                 '\\' => text.push_str("\\\\"),
-                character if is_mark(character) => text.extend(character.escape_unicode()),
+                character if is_invisible_formatting(character) => {
+                    text.extend(character.escape_unicode())
+                }
                 character if character.is_control() => text.extend(character.escape_default()),
                 character => text.push(character),
             }
@@ -55,7 +59,7 @@ fn escape_but(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
 }
 
 /// Marks that reorder or hide text are as good as control characters.
-const fn is_mark(character: char) -> bool {
+const fn is_invisible_formatting(character: char) -> bool {
     matches!(
         character,
         '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}'
@@ -67,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_steers_a_terminal_comes_through() {
+    fn control_characters_are_escaped() {
         assert_eq!(escape(b"a\x1b[31m\tb\n"), "a\\u{1b}[31m\\tb\\n");
         assert_eq!(escape(b"\xff\\"), "\\xff\\\\");
         assert_eq!(escape("\u{202e}é".as_bytes()), "\\u{202e}é");
@@ -82,14 +86,16 @@ mod tests {
     fn escaped_json_is_the_same_document() {
         let stored = "é\u{1b}\u{7f}\u{85}\u{9b}31m\u{61c}\u{202e}\u{e0041}\\ \"\n";
         let document = serde_json::to_string_pretty(&[stored]).expect("JSON");
-        let shown = escape_json(&document);
-        assert!(shown.contains("\\u007f\\u0085\\u009b31m\\u061c\\u202e\\udb40\\udc41"), "{shown}");
+        let escaped = escape_json(&document);
         assert!(
-            !shown.chars().any(
-                |character| is_mark(character) || (character.is_control() && character != '\n')
-            ),
-            "{shown:?}"
+            escaped.contains("\\u007f\\u0085\\u009b31m\\u061c\\u202e\\udb40\\udc41"),
+            "{escaped}"
         );
-        assert_eq!(serde_json::from_str::<[String; 1]>(&shown).expect("JSON"), [stored]);
+        assert!(
+            !escaped.chars().any(|character| is_invisible_formatting(character)
+                || (character.is_control() && character != '\n')),
+            "{escaped:?}"
+        );
+        assert_eq!(serde_json::from_str::<[String; 1]>(&escaped).expect("JSON"), [stored]);
     }
 }

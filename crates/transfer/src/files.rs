@@ -3,12 +3,12 @@
 use std::path::Path;
 
 /// A file can't be read.
-pub fn cant_read(path: &Path) -> String {
+pub fn read_error_message(path: &Path) -> String {
     format!("can't read {}; name a file that is there and that you may read", path.display())
 }
 
 /// A file can't be written.
-pub fn cant_write(path: &Path) -> String {
+pub fn write_error_message(path: &Path) -> String {
     format!(
         "can't write {}; name a file in a directory that is there and that you may write",
         path.display()

@@ -6,12 +6,16 @@ use std::{io, pin::Pin, sync::Arc};
 
 use kvstore_client::ClientError;
 
-use crate::amount::{Amount, Total};
+use crate::amount::{ProgressAmount, ProgressTotal};
 
 /// The services that an import or export needs from its caller.
 pub trait Frontend {
     /// Starts reporting progress. `before` is the amount that an earlier, interrupted run already transferred.
-    fn start_progress(&self, total: Total, before: Amount) -> Box<dyn ProgressReporter>;
+    fn start_progress(
+        &self,
+        total: ProgressTotal,
+        before: ProgressAmount,
+    ) -> Box<dyn ProgressReporter>;
 
     /// Starts listening for requests to stop.
     ///
@@ -26,10 +30,10 @@ pub trait Frontend {
 /// Receives the progress of one import or export.
 pub trait ProgressReporter {
     /// Reports the amount transferred so far.
-    fn at(&mut self, amount: Amount);
+    fn at(&mut self, amount: ProgressAmount);
 
     /// Reports the final amount, whether or not the transfer succeeded.
-    fn end(&mut self, amount: Amount);
+    fn end(&mut self, amount: ProgressAmount);
 
     /// Returns a handle for showing messages alongside the progress.
     fn teller(&self) -> Arc<dyn Messages>;

@@ -10,11 +10,11 @@ use serde_json::{Value, value::RawValue};
 
 /// The members of an object, as they are written.
 #[derive(Default)]
-pub(crate) struct Members<'a>(pub(crate) Vec<(String, &'a RawValue)>);
+pub(crate) struct RawFields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
 
-impl<'a> Members<'a> {
+impl<'a> RawFields<'a> {
     /// `None` for anything but an object.
-    pub(crate) fn of(json: &'a str) -> Option<Self> {
+    pub(crate) fn parse(json: &'a str) -> Option<Self> {
         serde_json::from_str(json).ok()
     }
 
@@ -24,13 +24,13 @@ impl<'a> Members<'a> {
     }
 }
 
-impl<'de> Deserialize<'de> for Members<'de> {
+impl<'de> Deserialize<'de> for RawFields<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(Self::default())
     }
 }
 
-impl<'de> Visitor<'de> for Members<'de> {
+impl<'de> Visitor<'de> for RawFields<'de> {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -38,20 +38,20 @@ impl<'de> Visitor<'de> for Members<'de> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
+        while let Some(field) = map.next_entry()? {
+            self.0.push(field);
         }
         Ok(self)
     }
 }
 
 /// An object of names and JSON texts.
-pub(crate) fn object<'a>(members: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> String {
-    let members: Vec<_> = members
+pub(crate) fn object<'a>(fields: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> String {
+    let fields: Vec<_> = fields
         .into_iter()
         .map(|(name, json)| format!("{}:{}", string(name), json.as_ref()))
         .collect();
-    format!("{{{}}}", members.join(","))
+    format!("{{{}}}", fields.join(","))
 }
 
 /// A text as a JSON string.

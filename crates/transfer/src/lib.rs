@@ -19,15 +19,16 @@ mod table;
 mod text_encoding;
 mod wording;
 
-pub use amount::{Amount, Items, Total};
+pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
 pub use escape::{escape, escape_for_terminal, escape_json, escape_lines};
-pub use export::{Export, Exported, Format as ExportFormat, PassEnd, Place};
-pub use files::{cant_read, cant_write};
+pub use export::{Export, ExportDestination, Exported, Format as ExportFormat, PassEnd};
+pub use files::{read_error_message, write_error_message};
 pub use frontend::{Frontend, Messages, ProgressReporter, StopSignals};
 pub use import::{
-    BatchError, Ending, Format as ImportFormat, Import, Imported, OpenedSource, RowOptions, Totals,
+    BatchError, Format as ImportFormat, Import, ImportOutcome, ImportTotals, Imported,
+    OpenedSource, RowOptions,
 };
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
-pub use table::{Dialect, number::Decimal};
+pub use table::{Dialect, number::DecimalSeparator};
 pub use text_encoding::decode;
 pub use wording::{counted, entries, shorten};

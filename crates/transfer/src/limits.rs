@@ -9,9 +9,9 @@ pub const IMPORT_BATCH_ITEMS_MAX: usize = 1_000;
 /// Bytes of the items of a batch of an import, unless one item alone has more.
 pub const IMPORT_BATCH_BYTES_MAX: usize = 1 << 20;
 /// Batches of an import that are under way at one time.
-pub(crate) const IMPORT_BATCHES_UNDER_WAY_MAX: usize = 4;
+pub(crate) const IMPORT_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// Wrong lines that an import shows; the rest are counted.
-pub(crate) const IMPORT_FAULTS_SHOWN_MAX: u64 = 20;
+pub(crate) const IMPORT_ERRORS_SHOWN_MAX: u64 = 20;
 /// Keys that an import names of entries that lost something; the rest are counted.
 pub(crate) const IMPORT_LOSSES_SHOWN_MAX: usize = 5;
 /// Lines among which the header of a table is looked for: titles may come before it.

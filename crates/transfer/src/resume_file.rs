@@ -22,8 +22,8 @@ impl ResumeFile {
     }
 
     /// Beside a file: its name with an ending.
-    pub(crate) fn beside(file: &Path, ending: &str) -> Self {
-        Self(with_ending(file, ending))
+    pub(crate) fn next_to(file: &Path, suffix: &str) -> Self {
+        Self(with_suffix(file, suffix))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -41,7 +41,7 @@ impl ResumeFile {
 
     /// Puts a state in the place of the one before. Where that fails, the one before is still there.
     pub(crate) fn replace(&self, state: &impl Serialize) -> io::Result<()> {
-        let new = with_ending(&self.0, ".new");
+        let new = with_suffix(&self.0, ".new");
         let saved = (|| {
             // It may tell keys, and where the server is.
             let mut file = OpenOptions::new()
@@ -69,8 +69,8 @@ impl ResumeFile {
 }
 
 /// A path whose name has this ending too.
-pub(crate) fn with_ending(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }

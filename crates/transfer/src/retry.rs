@@ -12,13 +12,13 @@ use crate::frontend::Messages;
 
 /// What all requests of a transfer know of their server.
 #[derive(Clone)]
-pub(crate) struct Outage {
-    inner: Arc<Inner>,
+pub(crate) struct OutageTracker {
+    inner: Arc<OutageTrackerInner>,
 }
 
-struct Inner {
-    wait_for: Duration,
-    teller: Arc<dyn Messages>,
+struct OutageTrackerInner {
+    retry_for: Duration,
+    printer: Arc<dyn Messages>,
     state: Mutex<OutageState>,
 }
 
@@ -31,50 +31,56 @@ struct OutageState {
     is_limit_reported: bool,
 }
 
-impl Outage {
+impl OutageTracker {
     /// For a server that has answered before. Gives the client to use: it leaves all repeats to this.
     pub(crate) fn new(
         client: Client,
-        wait_for: Duration,
-        teller: Arc<dyn Messages>,
+        retry_for: Duration,
+        printer: Arc<dyn Messages>,
     ) -> (Self, Client) {
         (
-            Self { inner: Arc::new(Inner { wait_for, teller, state: Mutex::default() }) },
+            Self {
+                inner: Arc::new(OutageTrackerInner { retry_for, printer, state: Mutex::default() }),
+            },
             client.with_retries(Retries::AtMost(0)),
         )
     }
 
     /// A request was answered.
-    pub(crate) fn is_over(&self) {
+    pub(crate) fn record_success(&self) {
         let mut state = self.inner.state.lock();
         state.since = None;
         if std::mem::take(&mut state.is_reported) {
-            self.inner.teller.say("the server answers again");
+            self.inner.printer.say("the server answers again");
         }
     }
 
     /// A request failed: how long to wait before it is sent again, or `None` where that is of no use.
-    pub(crate) fn wait(&self, error: &ClientError, backoff: &mut Backoff) -> Option<Duration> {
+    pub(crate) fn retry_delay(
+        &self,
+        error: &ClientError,
+        backoff: &mut Backoff,
+    ) -> Option<Duration> {
         if !error.is_retryable() {
             return None;
         }
         let mut state = self.inner.state.lock();
         let since = *state.since.get_or_insert_with(Instant::now);
-        let left = self
+        let remaining = self
             .inner
-            .wait_for
+            .retry_for
             .checked_sub(since.elapsed())
-            .filter(|left| *left > error.retry_after().unwrap_or_default())?;
+            .filter(|remaining| *remaining > error.retry_after().unwrap_or_default())?;
         if error.status() == Some(429) {
             if !std::mem::replace(&mut state.is_limit_reported, true) {
-                self.inner.teller.say(&format!("{error}; going on more slowly"));
+                self.inner.printer.say(&format!("{error}; going on more slowly"));
             }
         } else if !std::mem::replace(&mut state.is_reported, true) {
-            self.inner.teller.say(&format!(
+            self.inner.printer.say(&format!(
                 "{error}; trying again for up to {} s",
-                self.inner.wait_for.as_secs()
+                self.inner.retry_for.as_secs()
             ));
         }
-        Some(backoff.after(error).min(left))
+        Some(backoff.after(error).min(remaining))
     }
 }

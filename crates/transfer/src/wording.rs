@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shortened_text_says_so() {
+    fn truncated_string_ends_with_an_ellipsis() {
         assert_eq!(shorten("éab", 2), "éa…");
         assert_eq!(shorten("éa", 2), "éa");
     }

@@ -122,38 +122,38 @@ impl Manifest {
     /// It is something else, of a newer format, or damaged.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
         #[derive(Deserialize)]
-        struct Head {
+        struct ManifestVersion {
             kind: String,
             format: u32,
         }
-        let other = |reason: String| BackupFormatError::NotABackup(reason);
-        let head: Head = serde_json::from_slice(bytes)
-            .map_err(|error| other(format!("{MANIFEST} can't be read ({error})")))?;
-        if head.kind != KIND {
-            return Err(other(format!("{MANIFEST} says that it is {:?}", head.kind)));
+        let not_a_backup = |reason: String| BackupFormatError::NotABackup(reason);
+        let version: ManifestVersion = serde_json::from_slice(bytes)
+            .map_err(|error| not_a_backup(format!("{MANIFEST} can't be read ({error})")))?;
+        if version.kind != KIND {
+            return Err(not_a_backup(format!("{MANIFEST} says that it is {:?}", version.kind)));
         }
-        if head.format > FORMAT {
-            return Err(BackupFormatError::Newer { found: head.format });
+        if version.format > FORMAT {
+            return Err(BackupFormatError::Newer { found: version.format });
         }
-        let damaged = |reason: String| BackupFormatError::Damaged(format!("{MANIFEST}: {reason}"));
+        let corrupt = |reason: String| BackupFormatError::Damaged(format!("{MANIFEST}: {reason}"));
         let manifest: Self =
-            serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
+            serde_json::from_slice(bytes).map_err(|error| corrupt(error.to_string()))?;
         if manifest.files.len() > BACKUP_FILES_MAX {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "it lists {} files; the limit is {BACKUP_FILES_MAX}",
                 manifest.files.len()
             )));
         }
         if !is_plain(&manifest.identity) {
-            return Err(damaged(format!("{:?} is not the identity of a store", manifest.identity)));
+            return Err(corrupt(format!("{:?} is not the identity of a store", manifest.identity)));
         }
         let mut names = BTreeSet::new();
         for BackupFile { name, .. } in &manifest.files {
             if !is_plain(name) {
-                return Err(damaged(format!("{name:?} is not the name of a file")));
+                return Err(corrupt(format!("{name:?} is not the name of a file")));
             }
             if !names.insert(name) {
-                return Err(damaged(format!("{name:?} is listed twice")));
+                return Err(corrupt(format!("{name:?} is listed twice")));
             }
         }
         Ok(manifest)
@@ -174,8 +174,10 @@ const NAME_BYTES_MAX: usize = 80;
 /// Letters, digits, and no way out of the folder. Short enough for the plain header of an archive, folder included.
 #[must_use]
 pub fn is_plain(name: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && !name.starts_with('.')
+        && name.bytes().all(is_allowed)
 }
 
 /// The BLAKE3 of an entry's contents.
@@ -232,16 +234,21 @@ impl Sums {
     /// # Errors
     /// A line is not a checksum and a name.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
-        let damaged = |at: usize| {
-            BackupFormatError::Damaged(format!("line {at} of {SUMS} is not a checksum and a name"))
+        let corrupt = |line_number: usize| {
+            BackupFormatError::Damaged(format!(
+                "line {line_number} of {SUMS} is not a checksum and a name"
+            ))
         };
         let mut sums = Self::default();
-        for (at, line) in
+        for (line_number, line) in
             bytes.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.is_empty())
         {
-            let line = std::str::from_utf8(line).map_err(|_| damaged(at + 1))?;
-            let (sum, path) = line.split_once("  ").ok_or_else(|| damaged(at + 1))?;
-            sums.add(path, Checksum(blake3::Hash::from_hex(sum).map_err(|_| damaged(at + 1))?));
+            let line = std::str::from_utf8(line).map_err(|_| corrupt(line_number + 1))?;
+            let (sum, path) = line.split_once("  ").ok_or_else(|| corrupt(line_number + 1))?;
+            sums.add(
+                path,
+                Checksum(blake3::Hash::from_hex(sum).map_err(|_| corrupt(line_number + 1))?),
+            );
         }
         Ok(sums)
     }
@@ -259,7 +266,7 @@ mod tests {
 
     /// Bytes that the first release wrote: they must stay readable.
     #[test]
-    fn the_first_format_is_read() {
+    fn reads_format_version_1() {
         let text = br#"{"kind": "kvstore-backup", "format": 1, "kvstore": "0.1.0", "identity": "00ff", "revision": 7,
             "stamp_micros": 8, "files": [{"name": "000012.sst", "bytes": 3}]}"#;
         let read = Manifest::parse(text).expect("a manifest");
@@ -268,36 +275,39 @@ mod tests {
     }
 
     #[test]
-    fn what_is_something_else_or_newer_or_damaged_is_told_apart() {
-        let refused = |text: &str| Manifest::parse(text.as_bytes()).expect_err(text);
+    fn distinguishes_foreign_newer_and_corrupt_manifests() {
+        let parse_error = |text: &str| Manifest::parse(text.as_bytes()).expect_err(text);
         for other in ["", "{}", "[]", r#"{"kind": "a backup", "format": 1}"#] {
-            assert!(matches!(refused(other), BackupFormatError::NotABackup(_)), "{other}");
+            assert!(matches!(parse_error(other), BackupFormatError::NotABackup(_)), "{other}");
         }
         assert_eq!(
-            refused(r#"{"kind": "kvstore-backup", "format": 2, "more": 1}"#),
+            parse_error(r#"{"kind": "kvstore-backup", "format": 2, "more": 1}"#),
             BackupFormatError::Newer { found: 2 }
         );
         assert!(matches!(
-            refused(r#"{"kind": "kvstore-backup", "format": 1}"#),
+            parse_error(r#"{"kind": "kvstore-backup", "format": 1}"#),
             BackupFormatError::Damaged(_)
         ));
         for name in ["", "..", "../x", "/etc/passwd", "a/b", "a\\b", ".hidden", "a\u{0}"] {
             let text = String::from_utf8(manifest(&[name]).to_json()).expect("UTF-8");
-            assert!(matches!(refused(&text), BackupFormatError::Damaged(_)), "{name:?} was taken");
+            assert!(
+                matches!(parse_error(&text), BackupFormatError::Damaged(_)),
+                "{name:?} was taken"
+            );
         }
         let identity = r#"{"kind": "kvstore-backup", "format": 1, "kvstore": "1", "identity": "a\nid b", "revision": 7, "stamp_micros": 8, "files": []}"#;
-        assert!(refused(identity).to_string().contains("identity"));
+        assert!(parse_error(identity).to_string().contains("identity"));
         let twice = String::from_utf8(manifest(&["a", "a"]).to_json()).expect("UTF-8");
-        assert!(refused(&twice).to_string().contains("twice"));
+        assert!(parse_error(&twice).to_string().contains("twice"));
     }
 
     #[test]
-    fn checksums_come_back_as_b3sum_writes_them() {
-        let mut summing = Summing::default();
-        summing.update(b"ab");
-        summing.update(b"c");
+    fn checksums_round_trip_in_b3sum_format() {
+        let mut hasher = Summing::default();
+        hasher.update(b"ab");
+        hasher.update(b"c");
         let mut sums = Sums::default();
-        sums.add("db/000012.sst", summing.finish());
+        sums.add("db/000012.sst", hasher.finish());
         let text = sums.to_text();
         // Of the text "abc", as the paper's reference implementation gives it.
         assert_eq!(

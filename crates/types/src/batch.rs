@@ -128,71 +128,71 @@ impl RequestHash {
     #[must_use]
     pub fn of(items: &[Item]) -> Self {
         let mut hasher = blake3::Hasher::new();
-        let mut head = Vec::with_capacity(300);
+        let mut buffer = Vec::with_capacity(300);
         for item in items {
-            head.clear();
-            head.put_varint(item.key.as_bytes().len() as u64);
-            head.extend_from_slice(item.key.as_bytes());
+            buffer.clear();
+            buffer.put_varint(item.key.as_bytes().len() as u64);
+            buffer.extend_from_slice(item.key.as_bytes());
             match item.condition {
-                None => head.push(0),
+                None => buffer.push(0),
                 Some(Condition::Revision(revision)) => {
-                    head.push(1);
-                    head.put_varint(revision.0);
+                    buffer.push(1);
+                    buffer.put_varint(revision.0);
                 }
-                Some(Condition::Present) => head.push(2),
-                Some(Condition::Absent) => head.push(3),
+                Some(Condition::Present) => buffer.push(2),
+                Some(Condition::Absent) => buffer.push(3),
                 Some(Condition::UnmodifiedSince(time)) => {
-                    head.push(4);
-                    head.extend_from_slice(&time.as_micros().to_le_bytes());
+                    buffer.push(4);
+                    buffer.extend_from_slice(&time.as_micros().to_le_bytes());
                 }
             }
             match &item.mutation {
-                Mutation::Delete => head.push(0),
-                Mutation::Check => head.push(2),
+                Mutation::Delete => buffer.push(0),
+                Mutation::Check => buffer.push(2),
                 Mutation::Put { value, .. } | Mutation::Update { value } => {
                     let (bytes, media_type) = (&value.bytes, &value.media_type);
-                    head.push(if media_type.is_some() { 3 } else { 1 });
+                    buffer.push(if media_type.is_some() { 3 } else { 1 });
                     match &item.mutation {
-                        Mutation::Put { ttl, .. } => head.put_varint(ttl.map_or(0, Ttl::code)),
-                        _ => head.put_varint(u64::MAX),
+                        Mutation::Put { ttl, .. } => buffer.put_varint(ttl.map_or(0, Ttl::code)),
+                        _ => buffer.put_varint(u64::MAX),
                     }
                     if let Some(media_type) = media_type {
-                        head.put_varint(media_type.as_str().len() as u64);
-                        head.extend_from_slice(media_type.as_str().as_bytes());
+                        buffer.put_varint(media_type.as_str().len() as u64);
+                        buffer.extend_from_slice(media_type.as_str().as_bytes());
                     }
-                    head.put_varint(bytes.len() as u64);
-                    hasher.update(&head);
-                    head.clear();
+                    buffer.put_varint(bytes.len() as u64);
+                    hasher.update(&buffer);
+                    buffer.clear();
                     hasher.update(bytes);
                 }
                 Mutation::Patch(Patch { edit, expiry, .. }) => {
-                    head.push(4);
+                    buffer.push(4);
                     match expiry {
-                        Expiry::Keep => head.put_varint(u64::MAX),
-                        Expiry::Set(ttl) => head.put_varint(ttl.map_or(0, Ttl::code)),
+                        Expiry::Keep => buffer.put_varint(u64::MAX),
+                        Expiry::Set(ttl) => buffer.put_varint(ttl.map_or(0, Ttl::code)),
                     }
                     match edit {
-                        Edit::Keep => head.push(0),
+                        Edit::Keep => buffer.push(0),
                         Edit::Increment(by) => {
-                            head.push(1);
-                            head.extend_from_slice(&by.to_le_bytes());
+                            buffer.push(1);
+                            buffer.extend_from_slice(&by.to_le_bytes());
                         }
                         Edit::IncrementFor { by, initial_ttl } => {
-                            head.push(3);
-                            head.extend_from_slice(&by.to_le_bytes());
-                            head.put_varint(initial_ttl.code());
+                            buffer.push(3);
+                            buffer.extend_from_slice(&by.to_le_bytes());
+                            buffer.put_varint(initial_ttl.code());
                         }
                         Edit::Merge(patch) => {
-                            head.push(2);
-                            head.put_varint(patch.len() as u64);
-                            hasher.update(&head);
-                            head.clear();
+                            buffer.push(2);
+                            buffer.put_varint(patch.len() as u64);
+                            hasher.update(&buffer);
+                            buffer.clear();
                             hasher.update(patch.as_bytes());
                         }
                     }
                 }
             }
-            hasher.update(&head);
+            hasher.update(&buffer);
         }
         Self(*hasher.finalize().as_bytes())
     }
@@ -200,7 +200,7 @@ impl RequestHash {
 
 impl RequestHash {
     /// The hash of the same items as versions took it that kept no media types: their records are repeated for as long as they live.
-    pub(crate) fn without_types(items: &[Item]) -> Self {
+    pub(crate) fn without_media_types(items: &[Item]) -> Self {
         let mut items = items.to_vec();
         for item in &mut items {
             if let Mutation::Put { value, .. } | Mutation::Update { value } = &mut item.mutation {
@@ -224,14 +224,14 @@ impl WriteBatch {
             return Err(BatchError::TooLong { items: items.len() });
         }
         if items.len() > 1 {
-            let mut first = HashMap::with_capacity(items.len());
+            let mut first_indexes = HashMap::with_capacity(items.len());
             let duplicates: Vec<_> = items
                 .iter()
                 .enumerate()
-                .filter_map(|(at, item)| match first.entry(&item.key) {
-                    std::collections::hash_map::Entry::Occupied(seen) => Some((at, *seen.get())),
+                .filter_map(|(index, item)| match first_indexes.entry(&item.key) {
+                    std::collections::hash_map::Entry::Occupied(seen) => Some((index, *seen.get())),
                     std::collections::hash_map::Entry::Vacant(slot) => {
-                        slot.insert(at);
+                        slot.insert(index);
                         None
                     }
                 })
@@ -240,7 +240,7 @@ impl WriteBatch {
                 return Err(BatchError::DuplicateKeys(duplicates));
             }
         }
-        Ok(Self::checked(items, idempotency))
+        Ok(Self::from_validated(items, idempotency))
     }
 
     /// A batch of items that follow each other: of each key the last one counts.
@@ -256,7 +256,7 @@ impl WriteBatch {
         }
         match items.len() {
             0 => Err(BatchError::Empty),
-            1..=BATCH_ITEMS_MAX => Ok(Self::checked(items, None)),
+            1..=BATCH_ITEMS_MAX => Ok(Self::from_validated(items, None)),
             items => Err(BatchError::TooLong { items }),
         }
     }
@@ -264,10 +264,10 @@ impl WriteBatch {
     /// A batch of one: no rule of a batch can be broken.
     #[must_use]
     pub fn one(item: Item, idempotency: Option<IdempotencyKey>) -> Self {
-        Self::checked(vec![item], idempotency)
+        Self::from_validated(vec![item], idempotency)
     }
 
-    fn checked(items: Vec<Item>, idempotency: Option<IdempotencyKey>) -> Self {
+    fn from_validated(items: Vec<Item>, idempotency: Option<IdempotencyKey>) -> Self {
         let idempotency = idempotency.map(|key| (key, RequestHash::of(&items)));
         Self { items, idempotency }
     }

@@ -29,7 +29,7 @@ pub struct Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
-    const fn nothing(outcome: Outcome) -> Self {
+    const fn without_changes(outcome: Outcome) -> Self {
         Self { outcome, changes: Vec::new(), record: None }
     }
 }
@@ -60,8 +60,10 @@ pub fn evaluate<'a, E>(
     if let (Some((_, hash)), Some(record)) = (batch.idempotency(), record)
         && record.is_live(stamp)
     {
-        return Ok(Evaluation::nothing(
-            if record.hash == *hash || record.hash == RequestHash::without_types(batch.items()) {
+        return Ok(Evaluation::without_changes(
+            if record.hash == *hash
+                || record.hash == RequestHash::without_media_types(batch.items())
+            {
                 Outcome::Applied(record.replay(batch))
             } else {
                 Outcome::IdempotencyMismatch
@@ -70,13 +72,13 @@ pub fn evaluate<'a, E>(
     }
     let failed = failed_conditions(batch, current, stamp);
     if !failed.is_empty() {
-        return Ok(Evaluation::nothing(Outcome::ConditionFailed(failed)));
+        return Ok(Evaluation::without_changes(Outcome::ConditionFailed(failed)));
     }
     let (mut items, mut changes) =
         (Vec::with_capacity(current.len()), Vec::with_capacity(current.len()));
-    let (mut values, mut unfit) = (Vec::new(), Vec::new());
+    let (mut values, mut rejected_patches) = (Vec::new(), Vec::new());
     for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
-        let before = live(stored, stamp);
+        let before = live_header(stored, stamp);
         let (value, expires_at) = match &item.mutation {
             Mutation::Put { value, ttl } => (value.clone(), ttl.map(|ttl| ttl.expires_at(stamp))),
             Mutation::Update { value } => {
@@ -89,7 +91,7 @@ pub fn evaluate<'a, E>(
                         (value, patch.expires_at(stamp, before.as_ref()))
                     }
                     Err(reason) => {
-                        unfit.push(UnfitItem { index, reason });
+                        rejected_patches.push(UnfitItem { index, reason });
                         continue;
                     }
                 }
@@ -120,19 +122,19 @@ pub fn evaluate<'a, E>(
         });
         changes.push(Change { item, before: *stored, after: Some((header, value)) });
     }
-    if !unfit.is_empty() {
-        return Ok(Evaluation::nothing(Outcome::Unfit(unfit)));
+    if !rejected_patches.is_empty() {
+        return Ok(Evaluation::without_changes(Outcome::Unfit(rejected_patches)));
     }
     // Under an idempotency key its answer is remembered, so that a repeat does not meet what others have done since.
     if changes.is_empty() && batch.idempotency().is_none() {
-        return Ok(Evaluation::nothing(Outcome::Unchanged));
+        return Ok(Evaluation::without_changes(Outcome::Unchanged));
     }
     let applied = Applied { revision, stamp, items, values, replayed: false };
     let record = batch.idempotency().map(|(_, hash)| IdempotencyRecord::of(*hash, batch, &applied));
     Ok(Evaluation { outcome: Outcome::Applied(applied), changes, record })
 }
 
-fn live(stored: &Option<Header>, stamp: Timestamp) -> Option<Header> {
+fn live_header(stored: &Option<Header>, stamp: Timestamp) -> Option<Header> {
     stored.filter(|header| header.is_live(stamp))
 }
 
@@ -144,7 +146,7 @@ fn failed_conditions(
     let items = batch.items().iter().zip(current).enumerate();
     items
         .filter_map(|(index, (item, stored))| {
-            let current = live(stored, stamp);
+            let current = live_header(stored, stamp);
             item.condition
                 .is_some_and(|condition| !condition.holds(current.as_ref()))
                 .then_some(FailedCondition { index, current })

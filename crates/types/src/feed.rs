@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_comes_back_and_nothing_else_is_taken_for_one() {
+    fn cursor_round_trips_and_malformed_cursors_are_rejected() {
         let cursor = FeedCursor { store: 7, record: u64::MAX, run: 9, changes: 0, place: (12, 64) };
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
         for text in [
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_tells_which_keys_are_known() {
+    fn changes_cursor_encodes_known_keys() {
         let feed = FeedCursor { store: 7, record: 3, run: 9, changes: 0, place: (12, 64) };
         let key = Key::new("é-k/1").unwrap();
         for known in [KnownKeys::All, KnownKeys::None, KnownKeys::UpTo(key)] {

@@ -56,17 +56,17 @@ impl IdempotencyRecord {
                 .and_then(|header| header.expires_at),
         };
         let items = applied.items.iter().zip(batch.items()).map(recorded).collect();
-        let counts = |index: usize| {
+        let is_increment = |index: usize| {
             batch.items().get(index).is_some_and(|item| item.mutation.is_increment())
         };
         let numbers =
-            applied.values.iter().filter(|(index, _)| counts(*index)).map(|(_, value)| value);
+            applied.values.iter().filter(|(index, _)| is_increment(*index)).map(|(_, value)| value);
         Self {
             hash,
             revision: applied.revision,
             stamp: applied.stamp,
             items,
-            memo: memo_of(numbers).into(),
+            memo: encode_increment_results(numbers).into(),
         }
     }
 
@@ -80,12 +80,12 @@ impl IdempotencyRecord {
     #[must_use]
     pub fn replay(&self, batch: &WriteBatch) -> Applied {
         let increments = batch.items().iter().filter(|item| item.mutation.is_increment()).count();
-        let mut numbers = numbers_of(&self.memo, increments).into_iter();
+        let mut numbers = decode_increment_results(&self.memo, increments).into_iter();
         let (mut items, mut values) = (Vec::with_capacity(self.items.len()), Vec::new());
         for (index, (recorded, item)) in self.items.iter().zip(batch.items()).enumerate() {
-            let after = |ttl: Option<Ttl>| ttl.map(|ttl| ttl.expires_at(self.stamp));
+            let expiry_for = |ttl: Option<Ttl>| ttl.map(|ttl| ttl.expires_at(self.stamp));
             let stored = match &item.mutation {
-                Mutation::Put { value, ttl } => Some((value.len(), after(*ttl))),
+                Mutation::Put { value, ttl } => Some((value.len(), expiry_for(*ttl))),
                 Mutation::Update { value } => Some((value.len(), recorded.kept_expiry)),
                 Mutation::Patch(Patch { expiry, .. }) => {
                     let number = if item.mutation.is_increment() { numbers.next() } else { None };
@@ -94,7 +94,7 @@ impl IdempotencyRecord {
                     Some((
                         length,
                         if let Expiry::Set(ttl) = expiry {
-                            after(*ttl)
+                            expiry_for(*ttl)
                         } else {
                             recorded.kept_expiry
                         },
@@ -179,11 +179,11 @@ impl IdempotencyRecord {
     }
 }
 
-fn memo_of<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
+fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
     let (mut memo, mut types, mut has_types) = (Vec::new(), Vec::new(), false);
-    for (place, number) in numbers.enumerate() {
+    for (index, number) in numbers.enumerate() {
         let (bytes, media_type) = (&number.bytes, &number.media_type);
-        if place > 0 {
+        if index > 0 {
             memo.push(b',');
         }
         if media_type.as_ref().is_some_and(MediaType::is_json) {
@@ -205,7 +205,7 @@ fn memo_of<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
 }
 
 /// The values that a memo tells of so many increments.
-fn numbers_of(memo: &Bytes, increments: usize) -> Vec<Value> {
+fn decode_increment_results(memo: &Bytes, increments: usize) -> Vec<Value> {
     let mut parts = memo.splitn(increments + 1, |byte| *byte == b',');
     let numbers: Vec<_> = parts.by_ref().take(increments).collect();
     let mut types = parts.next().unwrap_or_default().split(|byte| *byte == b'\n');

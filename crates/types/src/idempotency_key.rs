@@ -17,8 +17,8 @@ impl IdempotencyKey {
     /// # Errors
     /// It is empty, too long, or holds a character that is not visible ASCII.
     pub fn new(text: &str) -> Result<Self, IdempotencyKeyError> {
-        let fits = (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&text.len());
-        if fits && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let has_valid_length = (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&text.len());
+        if has_valid_length && text.bytes().all(|byte| byte.is_ascii_graphic()) {
             Ok(Self(text.into()))
         } else {
             Err(IdempotencyKeyError)

@@ -12,8 +12,9 @@ use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 /// Checks a document. The error says what some client could not read.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let checked =
-        Strict { depth: 0 }.deserialize(&mut deserializer).and_then(|()| deserializer.end());
+    let checked = StrictJsonVisitor { depth: 0 }
+        .deserialize(&mut deserializer)
+        .and_then(|()| deserializer.end());
     checked.map_err(|error| json_fault(&error))?;
     if longest_number(text) > JSON_NUMBER_CHARS_MAX {
         return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
@@ -36,32 +37,32 @@ pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 
 /// The length of the longest run of characters that numbers are made of, outside of strings. The text is valid JSON.
 fn longest_number(text: &str) -> usize {
-    let (mut longest, mut run, mut in_string, mut escaped) = (0, 0, false, false);
+    let (mut longest, mut current_len, mut in_string, mut escaped) = (0, 0, false, false);
     for byte in text.bytes() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' if in_string => escaped = true,
             b'"' => in_string = !in_string,
             b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' if !in_string => {
-                run += 1;
-                longest = longest.max(run);
+                current_len += 1;
+                longest = longest.max(current_len);
                 continue;
             }
             _ => {}
         }
-        run = 0;
+        current_len = 0;
     }
     longest
 }
 
 /// A visit to a value and all that it holds.
 #[derive(Clone, Copy)]
-struct Strict {
+struct StrictJsonVisitor {
     depth: usize,
 }
 
-impl Strict {
-    fn below<E: Error>(self) -> Result<Self, E> {
+impl StrictJsonVisitor {
+    fn nested<E: Error>(self) -> Result<Self, E> {
         if self.depth == JSON_DEPTH_MAX {
             return Err(E::custom(format_args!("it has more than {JSON_DEPTH_MAX} levels")));
         }
@@ -69,7 +70,7 @@ impl Strict {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Strict {
+impl<'de> DeserializeSeed<'de> for StrictJsonVisitor {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -77,7 +78,7 @@ impl<'de> DeserializeSeed<'de> for Strict {
     }
 }
 
-macro_rules! takes {
+macro_rules! accept_scalars {
     ($($visit:ident($type:ty)),+) => {
         $(fn $visit<E>(self, _: $type) -> Result<(), E> {
             Ok(())
@@ -85,35 +86,43 @@ macro_rules! takes {
     };
 }
 
-impl<'de> Visitor<'de> for Strict {
+impl<'de> Visitor<'de> for StrictJsonVisitor {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JSON")
     }
 
-    takes!(visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+    accept_scalars!(
+        visit_bool(bool),
+        visit_i64(i64),
+        visit_u64(u64),
+        visit_f64(f64),
+        visit_str(&str)
+    );
 
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
-        let below = self.below()?;
-        while elements.next_element_seed(below)?.is_some() {}
+        let nested = self.nested()?;
+        while elements.next_element_seed(nested)?.is_some() {}
         Ok(())
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        let (below, mut names) = (self.below()?, HashSet::new());
-        while let Some(name) = members.next_key::<Text<'de>>()? {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        let (nested, mut names) = (self.nested()?, HashSet::new());
+        while let Some(name) = fields.next_key::<Text<'de>>()? {
             let name: Cow<'de, str> = name.0;
             if names.contains(&name) {
-                let shown: String = name.chars().take(80).collect();
-                return Err(A::Error::custom(format_args!("the member {shown:?} occurs twice")));
+                let truncated_name: String = name.chars().take(80).collect();
+                return Err(A::Error::custom(format_args!(
+                    "the member {truncated_name:?} occurs twice"
+                )));
             }
             names.insert(name);
-            members.next_value_seed(below)?;
+            fields.next_value_seed(nested)?;
         }
         Ok(())
     }
@@ -124,7 +133,7 @@ mod tests {
     use crate::Value;
 
     #[test]
-    fn what_some_client_could_not_read_is_refused() {
+    fn rejects_json_that_some_clients_cannot_parse() {
         let deep = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
         for text in [
             " {\"a\": 1.10, \"b\": [null, true, \"\\u00e9\\\"9\"]} ",
@@ -136,7 +145,7 @@ mod tests {
         ] {
             assert_eq!(Value::json(text).expect(text).bytes, text.as_bytes(), "digit by digit");
         }
-        for (text, why) in [
+        for (text, expected) in [
             ("", "EOF"),
             ("{\"a\": 1,}", "trailing"),
             ("1 2", "trailing"),
@@ -147,8 +156,8 @@ mod tests {
             (&deep(65), "levels"),
             (&format!("[{}]", "9".repeat(101)), "100 characters"),
         ] {
-            let said = Value::json(text).expect_err(text);
-            assert!(said.contains(why), "{text:.40} said {said}");
+            let error = Value::json(text).expect_err(text);
+            assert!(error.contains(expected), "{text:.40} said {error}");
         }
     }
 }

@@ -7,29 +7,29 @@ use std::{borrow::Cow, collections::HashMap};
 /// The document that a patch makes of another. Both are valid JSON.
 pub(crate) fn merge(target: Option<&str>, patch: &str) -> String {
     let mut out = String::with_capacity(target.map_or(0, str::len) + patch.len());
-    let change = Change::read(&mut Cursor { rest: patch });
-    write_merged(target.map(|rest| Cursor { rest }).as_mut(), &change, &mut out);
+    let change = MergeChange::read(&mut JsonScanner { rest: patch });
+    write_merged(target.map(|rest| JsonScanner { rest }).as_mut(), &change, &mut out);
     out
 }
 
 /// What a patch says of a value.
-enum Change<'a> {
+enum MergeChange<'a> {
     /// This takes its place; `null` removes a member.
     Value(&'a str),
     /// Its members change.
-    Members(Vec<(Cow<'a, str>, Change<'a>)>),
+    Fields(Vec<(Cow<'a, str>, MergeChange<'a>)>),
 }
 
-impl<'a> Change<'a> {
-    fn read(patch: &mut Cursor<'a>) -> Self {
+impl<'a> MergeChange<'a> {
+    fn read(patch: &mut JsonScanner<'a>) -> Self {
         if !patch.enter_object() {
             return Self::Value(patch.value());
         }
-        let mut members = Vec::new();
+        let mut fields = Vec::new();
         while let Some(name) = patch.next_name() {
-            members.push((name, Self::read(patch)));
+            fields.push((name, Self::read(patch)));
         }
-        Self::Members(members)
+        Self::Fields(fields)
     }
 
     fn removes(&self) -> bool {
@@ -38,32 +38,38 @@ impl<'a> Change<'a> {
 }
 
 /// Writes what a change makes of the value at the cursor, which stands behind it then.
-fn write_merged(mut target: Option<&mut Cursor<'_>>, change: &Change<'_>, out: &mut String) {
+fn write_merged(
+    mut target: Option<&mut JsonScanner<'_>>,
+    change: &MergeChange<'_>,
+    out: &mut String,
+) {
     let changes = match change {
-        Change::Value(text) => {
+        MergeChange::Value(text) => {
             if let Some(target) = target {
                 target.value();
             }
             return out.push_str(text);
         }
-        Change::Members(changes) => changes,
+        MergeChange::Fields(changes) => changes,
     };
     // Of a name that occurs twice the last one counts.
-    let places: HashMap<&str, usize> =
-        changes.iter().enumerate().map(|(place, (name, _))| (&**name, place)).collect();
+    let last_indexes: HashMap<&str, usize> =
+        changes.iter().enumerate().map(|(index, (name, _))| (&**name, index)).collect();
     let mut is_used = vec![false; changes.len()];
     out.push('{');
-    let mut members = Members { out, is_first: true };
+    let mut object = ObjectWriter { out, is_first: true };
     if let Some(target) = target.as_mut() {
         if target.enter_object() {
             while let Some(name) = target.next_name() {
-                let place = places.get(&*name).copied();
-                match place.and_then(|place| changes.get(place)) {
-                    None => members.begin(&name).push_str(target.value()),
+                let index = last_indexes.get(&*name).copied();
+                match index.and_then(|index| changes.get(index)) {
+                    None => object.begin_field(&name).push_str(target.value()),
                     Some((_, change)) if change.removes() => drop(target.value()),
-                    Some((_, change)) => write_merged(Some(target), change, members.begin(&name)),
+                    Some((_, change)) => {
+                        write_merged(Some(target), change, object.begin_field(&name))
+                    }
                 }
-                if let Some(is_used) = place.and_then(|place| is_used.get_mut(place)) {
+                if let Some(is_used) = index.and_then(|index| is_used.get_mut(index)) {
                     *is_used = true;
                 }
             }
@@ -71,24 +77,25 @@ fn write_merged(mut target: Option<&mut Cursor<'_>>, change: &Change<'_>, out: &
             target.value();
         }
     }
-    for (place, (name, change)) in changes.iter().enumerate() {
-        let counts = places.get(&**name) == Some(&place) && is_used.get(place) == Some(&false);
-        if counts && !change.removes() {
-            write_merged(None, change, members.begin(name));
+    for (index, (name, change)) in changes.iter().enumerate() {
+        let is_new_field =
+            last_indexes.get(&**name) == Some(&index) && is_used.get(index) == Some(&false);
+        if is_new_field && !change.removes() {
+            write_merged(None, change, object.begin_field(name));
         }
     }
     out.push('}');
 }
 
 /// The members of an object that is being written.
-struct Members<'a> {
+struct ObjectWriter<'a> {
     out: &'a mut String,
     is_first: bool,
 }
 
-impl Members<'_> {
+impl ObjectWriter<'_> {
     /// Writes a name; its value comes next.
-    fn begin(&mut self, name: &str) -> &mut String {
+    fn begin_field(&mut self, name: &str) -> &mut String {
         if !std::mem::take(&mut self.is_first) {
             self.out.push(',');
         }
@@ -100,11 +107,11 @@ impl Members<'_> {
 }
 
 /// A place in a text that is valid JSON. Of any other text it makes something, and comes to the end.
-struct Cursor<'a> {
+struct JsonScanner<'a> {
     rest: &'a str,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> JsonScanner<'a> {
     /// Takes so many bytes; all where there are not so many.
     fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at_checked(bytes).unwrap_or((self.rest, ""));
@@ -113,10 +120,10 @@ impl<'a> Cursor<'a> {
     }
 
     /// Goes on to the next character that is not between values.
-    fn skip(&mut self, between: &[char]) {
-        self.rest = self
-            .rest
-            .trim_start_matches(|next: char| next.is_ascii_whitespace() || between.contains(&next));
+    fn skip(&mut self, separators: &[char]) {
+        self.rest = self.rest.trim_start_matches(|next: char| {
+            next.is_ascii_whitespace() || separators.contains(&next)
+        });
     }
 
     /// Goes into an object, if one is next.
@@ -152,7 +159,7 @@ impl<'a> Cursor<'a> {
         self.skip(&[]);
         let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
         for (at, byte) in self.rest.bytes().enumerate() {
-            let ends = match byte {
+            let is_last_byte = match byte {
                 _ if is_escaped => {
                     is_escaped = false;
                     false
@@ -180,7 +187,7 @@ impl<'a> Cursor<'a> {
                 }
                 _ => false,
             };
-            if ends {
+            if is_last_byte {
                 return self.take(at + 1);
             }
         }
@@ -194,7 +201,7 @@ mod tests {
 
     /// The examples of RFC 7396, appendix A.
     #[test]
-    fn the_examples_of_the_standard() {
+    fn matches_rfc_7396_examples() {
         for (target, patch, result) in [
             (r#"{"a":"b"}"#, r#"{"a":"c"}"#, r#"{"a":"c"}"#),
             (r#"{"a":"b"}"#, r#"{"b":"c"}"#, r#"{"a":"b","b":"c"}"#),
@@ -217,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_named_keeps_every_digit_and_its_place() {
+    fn untouched_fields_keep_their_precision_and_order() {
         let target = r#"{"z": 1.10, "big": 12345678901234567890.000, "a": {"x": 1e5, "y": 0}}"#;
         assert_eq!(
             merge(Some(target), r#"{"a": {"y": 2}}"#),

@@ -85,20 +85,20 @@ pub enum Unfit {
 
 impl Patch {
     /// The new value, of the one that is there.
-    pub(crate) fn apply(&self, present: Option<Value>) -> Result<Value, Unfit> {
+    pub(crate) fn apply(&self, current: Option<Value>) -> Result<Value, Unfit> {
         let json = |text: String| Value::from_stored(text.into(), Some(MediaType::json()));
-        let value = match (&self.edit, present) {
+        let value = match (&self.edit, current) {
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => json(by.to_string()),
             (_, None) => return Err(Unfit::Absent),
-            (Edit::Keep, Some(present)) => present,
-            (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(present)) => {
-                let sum = number_of(&present)
+            (Edit::Keep, Some(current)) => current,
+            (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(current)) => {
+                let sum = parse_integer(&current)
                     .ok_or(Unfit::NotInteger)?
                     .checked_add(*by)
                     .ok_or(Unfit::SumTooLarge)?;
-                Value::from_stored(sum.to_string().into(), present.into_parts().media_type)
+                Value::from_stored(sum.to_string().into(), current.into_parts().media_type)
             }
-            (Edit::Merge(patch), Some(present)) => json(merge(Some(text_of(&present)?), patch)),
+            (Edit::Merge(patch), Some(current)) => json(merge(Some(json_text(&current)?), patch)),
         };
         if value.len() > self.value_bytes_max {
             return Err(Unfit::TooLarge { bytes: value.len() });
@@ -111,11 +111,11 @@ impl Patch {
         stamp: Timestamp,
         before: Option<&Header>,
     ) -> Option<Timestamp> {
-        let after = |ttl: Ttl| ttl.expires_at(stamp);
+        let expiry_for = |ttl: Ttl| ttl.expires_at(stamp);
         match (&self.edit, self.expiry, before) {
-            (Edit::IncrementFor { initial_ttl, .. }, _, None) => Some(after(*initial_ttl)),
+            (Edit::IncrementFor { initial_ttl, .. }, _, None) => Some(expiry_for(*initial_ttl)),
             (_, Expiry::Keep, _) => before.and_then(|header| header.expires_at),
-            (_, Expiry::Set(ttl), _) => ttl.map(after),
+            (_, Expiry::Set(ttl), _) => ttl.map(expiry_for),
         }
     }
 
@@ -128,7 +128,7 @@ impl Patch {
     }
 }
 
-fn text_of(value: &Value) -> Result<&str, Unfit> {
+fn json_text(value: &Value) -> Result<&str, Unfit> {
     let text = value
         .media_type
         .as_ref()
@@ -138,7 +138,7 @@ fn text_of(value: &Value) -> Result<&str, Unfit> {
 }
 
 /// The number that a value is. A text must be written as a sum would be: `007` and `+49` name something else.
-fn number_of(value: &Value) -> Option<i64> {
+fn parse_integer(value: &Value) -> Option<i64> {
     let text = std::str::from_utf8(&value.bytes).ok()?.trim_ascii();
     let number: i64 = text.parse().ok()?;
     let is_json = value.media_type.as_ref().is_some_and(MediaType::is_json);

@@ -6,7 +6,7 @@ use crate::{
 };
 
 /// The first text that can be a key.
-const FIRST: &str = "\u{1}";
+const MIN_KEY: &str = "\u{1}";
 
 /// A range of keys, both ends inclusive where they are set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -68,19 +68,19 @@ impl KeyRange {
     /// Whether all keys that the range could hold begin with this text.
     #[must_use]
     pub fn lies_within(&self, prefix: &str) -> bool {
-        let begins = |text: Option<&str>| text.is_some_and(|text| text.starts_with(prefix));
+        let has_prefix = |text: Option<&str>| text.is_some_and(|text| text.starts_with(prefix));
         // Between two texts with the same beginning there is none without it.
         prefix.is_empty()
-            || begins(self.prefix.as_deref())
-            || (begins(self.start.as_ref().map(Key::as_str))
-                && begins(self.end.as_ref().map(Key::as_str)))
+            || has_prefix(self.prefix.as_deref())
+            || (has_prefix(self.start.as_ref().map(Key::as_str))
+                && has_prefix(self.end.as_ref().map(Key::as_str)))
     }
 
     /// The greatest text that no key of the range lies before: the greater of start and prefix, or the first of all keys.
     #[must_use]
     pub fn lower_text(&self) -> &str {
         let start = self.start.as_ref().map_or("", Key::as_str);
-        start.max(self.prefix.as_deref().unwrap_or_default()).max(FIRST)
+        start.max(self.prefix.as_deref().unwrap_or_default()).max(MIN_KEY)
     }
 
     /// The end, inclusive, where there is one.
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_prefix_is_a_text() {
+    fn prefix_successor_is_valid_utf8() {
         for (prefix, after) in [
             ("a", Some("b")),
             ("a\u{d7ff}", Some("a\u{e000}")),
@@ -250,20 +250,22 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_compares_texts_as_they_are() {
+    fn filter_matches_substrings_literally() {
         let filter = KeyFilter::contains("50%_é");
         assert!(
             filter.matches("at 50%_é") && !filter.matches("at 50xxé") && !filter.matches("50%_e")
         );
-        let behind = KeyFilter::contains_behind("a/", "/");
+        let after_prefix = KeyFilter::contains_behind("a/", "/");
         assert!(
-            behind.matches("a/b/c") && !behind.matches("a/b") && !behind.matches("é"),
+            after_prefix.matches("a/b/c")
+                && !after_prefix.matches("a/b")
+                && !after_prefix.matches("é"),
             "a prefix does not count"
         );
     }
 
     #[test]
-    fn bounds_of_prefix_and_ends_are_intersected() {
+    fn range_is_intersection_of_prefix_and_bounds() {
         let range = KeyRange::new(Some(key("ab")), Some(key("b")), Some("a")).expect("ordered");
         assert_eq!(range.lower(), b"ab");
         assert_eq!(

@@ -75,10 +75,10 @@ impl RestoreBatch {
         if items.len() > BATCH_ITEMS_MAX {
             return Err(BatchError::TooLong { items: items.len() });
         }
-        let mut first = HashMap::with_capacity(items.len());
+        let mut seen = HashMap::with_capacity(items.len());
         let mut duplicates = Vec::new();
         for (at, item) in items.iter().enumerate() {
-            if let Some(before) = first.insert(&item.key, at) {
+            if let Some(before) = seen.insert(&item.key, at) {
                 duplicates.push((at, before));
             }
         }
@@ -157,9 +157,10 @@ pub fn evaluate_restore<'a>(
     proposed: Timestamp,
 ) -> RestoreEvaluation<'a> {
     debug_assert_eq!(batch.items().len(), current.len(), "a header for each item");
-    let nothing = |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
+    let without_changes =
+        |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
     let now = stamp.max(proposed);
-    let there = |item: &RestoreItem, stored: &Option<Header>| match stored {
+    let is_restored = |item: &RestoreItem, stored: &Option<Header>| match stored {
         // Every store counts its revisions from 1: the same number alone would not show that it is the same entry.
         Some(header) => *header == item.header,
         None => !item.header.is_live(now),
@@ -167,9 +168,9 @@ pub fn evaluate_restore<'a>(
     let pairs = || batch.items.iter().zip(current);
     if batch.expected != revision {
         // One at least must be stored: entries that have all expired would prove nothing of what was restored here.
-        let repeated = pairs().all(|(item, stored)| there(item, stored))
+        let is_retry = pairs().all(|(item, stored)| is_restored(item, stored))
             && current.iter().any(Option::is_some);
-        return nothing(if repeated {
+        return without_changes(if is_retry {
             RestoreOutcome::Restored { applied: revision }
         } else {
             RestoreOutcome::Moved { applied: revision }
@@ -181,7 +182,7 @@ pub fn evaluate_restore<'a>(
     let occupied: Vec<_> =
         occupied.map(|(index, (_, stored))| FailedCondition { index, current: *stored }).collect();
     if !occupied.is_empty() {
-        return nothing(RestoreOutcome::Occupied(occupied));
+        return without_changes(RestoreOutcome::Occupied(occupied));
     }
     // Store time never goes back: an entry from the far future would take it along for ever.
     let latest = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
@@ -191,7 +192,7 @@ pub fn evaluate_restore<'a>(
         .map(|(index, _)| index)
         .collect();
     if !ahead.is_empty() {
-        return nothing(RestoreOutcome::Ahead(ahead));
+        return without_changes(RestoreOutcome::Ahead(ahead));
     }
     let entries: Vec<_> =
         pairs().filter(|(_, stored)| stored.is_none()).map(|(item, _)| item).collect();
@@ -227,7 +228,7 @@ mod tests {
         RestoreBatch::new(Revision(expected), items).expect("a batch")
     }
 
-    fn decide<'a>(
+    fn evaluate_at<'a>(
         batch: &'a RestoreBatch,
         current: &[Option<Header>],
         revision: u64,
@@ -236,39 +237,39 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_store_takes_entries_and_goes_on_from_the_greatest() {
+    fn restore_into_empty_store_continues_from_highest_revision() {
         let batch = batch(0, vec![item("a", 9), item("b", 7)]);
-        let done = decide(&batch, &[None, None], 0);
-        assert_eq!(done.outcome, RestoreOutcome::Restored { applied: Revision(9) });
+        let evaluation = evaluate_at(&batch, &[None, None], 0);
+        assert_eq!(evaluation.outcome, RestoreOutcome::Restored { applied: Revision(9) });
         assert_eq!(
-            (done.entries.len(), done.revision, done.stamp),
+            (evaluation.entries.len(), evaluation.revision, evaluation.stamp),
             (2, Revision(9), Timestamp::from_micros(5))
         );
     }
 
     #[test]
-    fn a_repeat_changes_nothing_and_another_write_stops_it() {
+    fn retry_is_a_no_op_and_concurrent_write_aborts_restore() {
         let one = item("a", 9);
         let batch = batch(0, vec![one.clone(), item("b", 7)]);
         let all = [Some(one.header), Some(item("b", 7).header)];
         assert_eq!(
-            decide(&batch, &all, 9).outcome,
+            evaluate_at(&batch, &all, 9).outcome,
             RestoreOutcome::Restored { applied: Revision(9) }
         );
-        assert!(decide(&batch, &all, 9).entries.is_empty());
+        assert!(evaluate_at(&batch, &all, 9).entries.is_empty());
         assert_eq!(
-            decide(&batch, &[Some(one.header), None], 9).outcome,
+            evaluate_at(&batch, &[Some(one.header), None], 9).outcome,
             RestoreOutcome::Moved { applied: Revision(9) }
         );
-        let none_stored = decide(&batch, &[None, None], 9).outcome;
+        let none_stored = evaluate_at(&batch, &[None, None], 9).outcome;
         assert_eq!(none_stored, RestoreOutcome::Moved { applied: Revision(9) });
-        let same_number = Header { version: 2, ..one.header };
+        let same_revision = Header { version: 2, ..one.header };
         assert_eq!(
-            decide(&batch, &[Some(same_number), all[1]], 9).outcome,
+            evaluate_at(&batch, &[Some(same_revision), all[1]], 9).outcome,
             RestoreOutcome::Moved { applied: Revision(9) }
         );
         let other = Header { revision: Revision(1), ..one.header };
-        match decide(&batch, &[None, Some(other)], 0).outcome {
+        match evaluate_at(&batch, &[None, Some(other)], 0).outcome {
             RestoreOutcome::Occupied(failed) => {
                 assert_eq!(failed, [FailedCondition { index: 1, current: Some(other) }])
             }
@@ -278,34 +279,34 @@ mod tests {
 
     /// A batch of expired entries was taken for a repeat in a store that had never seen them, and opened it for the next batch.
     #[test]
-    fn expired_entries_alone_are_no_repeat() {
+    fn batch_of_only_expired_entries_is_not_treated_as_retry() {
         let mut expired = item("a", 9);
         expired.header.expires_at = Some(Timestamp::from_micros(3));
         let batch = batch(0, vec![expired]);
         assert_eq!(
-            decide(&batch, &[None], 5_000).outcome,
+            evaluate_at(&batch, &[None], 5_000).outcome,
             RestoreOutcome::Moved { applied: Revision(5_000) }
         );
     }
 
     /// Each batch could move store time on by an hour, and the next was measured from there.
     #[test]
-    fn entries_from_the_future_do_not_lead_store_time_on() {
+    fn future_entries_cannot_advance_store_clock_repeatedly() {
         let ahead = NOW.plus_seconds(CLOCK_JUMP_SECONDS_MAX);
         let mut further = item("b", 10);
         further.header.updated_at = ahead.plus_seconds(CLOCK_JUMP_SECONDS_MAX);
         let batch = batch(9, vec![further]);
-        let done = evaluate_restore(&batch, &[None], Revision(9), ahead, NOW);
-        assert_eq!(done.outcome, RestoreOutcome::Ahead(vec![0]));
+        let evaluation = evaluate_restore(&batch, &[None], Revision(9), ahead, NOW);
+        assert_eq!(evaluation.outcome, RestoreOutcome::Ahead(vec![0]));
     }
 
     #[test]
-    fn metadata_that_no_store_gives_is_refused() {
+    fn invalid_metadata_is_rejected() {
         let good = item("a", 1);
         let with = |header: Header| RestoreItem::new(good.key.clone(), header, good.value.clone());
         let header = good.header;
         assert!(with(Header { expires_at: Some(Timestamp::from_micros(3)), ..header }).is_ok());
-        for damaged in [
+        for invalid in [
             Header { version: 0, ..header },
             Header { revision: Revision(0), ..header },
             Header { revision: Revision(RESTORED_NUMBER_MAX + 1), ..header },
@@ -313,12 +314,12 @@ mod tests {
             Header { created_at: Timestamp::ZERO, ..header },
             Header { expires_at: Some(header.updated_at), ..header },
         ] {
-            assert!(with(damaged).is_err(), "{damaged:?} was taken");
+            assert!(with(invalid).is_err(), "{invalid:?} was taken");
         }
         let mut ahead = item("a", 1);
         ahead.header.updated_at = NOW.plus_seconds(CLOCK_JUMP_SECONDS_MAX + 1);
         assert_eq!(
-            decide(&batch(0, vec![ahead]), &[None], 0).outcome,
+            evaluate_at(&batch(0, vec![ahead]), &[None], 0).outcome,
             RestoreOutcome::Ahead(vec![0])
         );
         assert!(

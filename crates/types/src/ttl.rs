@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_seconds_keep_their_code_and_other_forms_are_refused_as_seconds() {
+    fn codes_round_trip_and_flagged_codes_are_not_valid_seconds() {
         assert_eq!(Ttl::from_millis(60_000).map(Ttl::code), Ok(60));
         for ttl in [
             Ttl::from_millis(1_500).unwrap(),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_passed_in_the_queue_is_later_than_the_stamp() {
+    fn past_deadline_expires_just_after_write_timestamp() {
         let stamp = Timestamp::from_micros(5_000);
         assert_eq!(Ttl::until(Timestamp::from_micros(7)).expires_at(stamp), stamp.next());
         assert_eq!(Ttl::from_millis(2).unwrap().expires_at(stamp), Timestamp::from_micros(7_000));

@@ -25,11 +25,11 @@ impl MediaType {
     /// It is empty, too long, or holds something else than visible ASCII characters.
     pub fn new(text: &str) -> Result<Self, MediaTypeError> {
         let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-        let is_whole = !text.is_empty()
+        let is_well_formed = !text.is_empty()
             && text.len() <= MEDIA_TYPE_BYTES_MAX
             && text.trim_ascii() == text
             && text.contains('/');
-        if !is_visible || !is_whole {
+        if !is_visible || !is_well_formed {
             return Err(MediaTypeError);
         }
         let essence = text.split(';').next().unwrap_or_default().trim_ascii();
@@ -151,15 +151,15 @@ impl Deref for Value {
 /// Bytes that keep something alive: it is dropped with the last handle to them, be it one in a socket's write queue.
 #[must_use]
 pub fn keep_alive(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
-    struct Kept<B, K>(B, K);
+    struct GuardedBytes<B, K>(B, K);
 
-    impl<B: AsRef<[u8]>, K> AsRef<[u8]> for Kept<B, K> {
+    impl<B: AsRef<[u8]>, K> AsRef<[u8]> for GuardedBytes<B, K> {
         fn as_ref(&self) -> &[u8] {
             self.0.as_ref()
         }
     }
 
-    Bytes::from_owner(Kept(bytes, kept))
+    Bytes::from_owner(GuardedBytes(bytes, kept))
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_json_can_not_get_its_type() {
+    fn invalid_json_cannot_have_json_media_type() {
         for bytes in [&b"{"[..], b"\"\xff\"", br#"{"a":1,"a":2}"#] {
             assert!(Value::new(bytes, Some(MediaType::json())).is_err(), "{bytes:?}");
             assert!(Value::new(bytes, MediaType::new("text/plain").ok()).is_ok(), "{bytes:?}");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_header_could_carry_is_no_media_type() {
+    fn media_type_must_be_a_valid_header_value() {
         for text in ["image/png", "text/html; charset=utf-8", "application/vnd.a+json"] {
             assert_eq!(
                 MediaType::new(text).map(|media| media.as_str().to_owned()),

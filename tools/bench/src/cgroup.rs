@@ -18,10 +18,10 @@ use tokio::task::JoinHandle;
 
 const ROOT: &str = "/sys/fs/cgroup";
 const BLKIO_READS: &str = "blkio.throttle.read_iops_device";
-const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Version {
+enum CgroupVersion {
     One,
     Two,
 }
@@ -29,15 +29,15 @@ enum Version {
 /// A cgroup, removed when dropped.
 #[derive(Debug)]
 pub(crate) struct Cgroup {
-    version: Version,
+    version: CgroupVersion,
     dir: PathBuf,
     /// An error here is reported only if a read limit is requested.
-    disk: Result<Disk>,
+    disk: Result<IoController>,
 }
 
 /// The I/O controller of the cgroup.
 #[derive(Debug)]
-struct Disk {
+struct IoController {
     /// In version 1 each controller has a hierarchy of its own.
     dir: PathBuf,
     /// `major:minor`.
@@ -49,18 +49,18 @@ impl Cgroup {
     ///
     /// # Errors
     /// The memory controller is missing or not writable; the message names it.
-    pub(crate) fn create(name: &str, limit_bytes: u64, folder: &Path) -> Result<Self> {
-        let (version, parent) = find("memory", "memory.limit_in_bytes")?;
+    pub(crate) fn create(name: &str, limit_bytes: u64, directory: &Path) -> Result<Self> {
+        let (version, parent) = find_controller("memory", "memory.limit_in_bytes")?;
         let name = format!("kvstore-bench-{}-{name}", std::process::id());
-        let dir = make(&parent, &name)?;
-        let group = Self { version, disk: Disk::of(folder, &name, version, &dir), dir };
+        let dir = create_cgroup_dir(&parent, &name)?;
+        let group = Self { version, disk: IoController::new(directory, &name, version, &dir), dir };
         match version {
-            Version::One => {
+            CgroupVersion::One => {
                 group.write("memory.limit_in_bytes", &limit_bytes.to_string())?;
                 // Exists only where swap accounting is enabled.
                 let _ = group.write("memory.memsw.limit_in_bytes", &limit_bytes.to_string());
             }
-            Version::Two => {
+            CgroupVersion::Two => {
                 group.write("memory.max", &limit_bytes.to_string())?;
                 let _ = group.write("memory.swap.max", "0");
             }
@@ -73,10 +73,11 @@ impl Cgroup {
     /// # Errors
     /// The I/O controller is missing or not writable; the message names it.
     pub(crate) fn limit_disk_reads(&self, per_second: Option<u64>) -> Result<()> {
-        let Disk { dir, device } = self.disk.as_ref().map_err(|error| anyhow!("{error:#}"))?;
+        let IoController { dir, device } =
+            self.disk.as_ref().map_err(|error| anyhow!("{error:#}"))?;
         let (file, limit) = match self.version {
-            Version::One => (BLKIO_READS, format!("{device} {}", per_second.unwrap_or(0))),
-            Version::Two => (
+            CgroupVersion::One => (BLKIO_READS, format!("{device} {}", per_second.unwrap_or(0))),
+            CgroupVersion::Two => (
                 "io.max",
                 format!(
                     "{device} riops={}",
@@ -104,8 +105,8 @@ impl Cgroup {
     /// Processes in the cgroup that the OOM killer killed.
     pub(crate) fn oom_kills(&self) -> Result<u64> {
         let (file, name) = match self.version {
-            Version::One => ("memory.oom_control", "oom_kill"),
-            Version::Two => ("memory.events", "oom_kill"),
+            CgroupVersion::One => ("memory.oom_control", "oom_kill"),
+            CgroupVersion::Two => ("memory.events", "oom_kill"),
         };
         self.field(file, name)
     }
@@ -113,8 +114,8 @@ impl Cgroup {
     /// Anonymous memory in bytes. Unlike the page cache, the kernel can't reclaim it by dropping pages.
     pub(crate) fn anonymous_bytes(&self) -> Result<u64> {
         let name = match self.version {
-            Version::One => "total_rss",
-            Version::Two => "anon",
+            CgroupVersion::One => "total_rss",
+            CgroupVersion::Two => "anon",
         };
         self.field("memory.stat", name)
     }
@@ -144,14 +145,21 @@ impl Drop for Cgroup {
     }
 }
 
-impl Disk {
+impl IoController {
     /// The I/O controller for the cgroup `name`, whose memory controller is at `memory_dir`.
-    fn of(folder: &Path, name: &str, version: Version, memory_dir: &Path) -> Result<Self> {
-        let device = disk_of(folder)?;
+    fn new(
+        directory: &Path,
+        name: &str,
+        version: CgroupVersion,
+        memory_dir: &Path,
+    ) -> Result<Self> {
+        let device = block_device(directory)?;
         let dir = match version {
-            Version::One => make(&find("blkio", BLKIO_READS)?.1, name)?,
-            Version::Two => {
-                find("io", BLKIO_READS)?;
+            CgroupVersion::One => {
+                create_cgroup_dir(&find_controller("blkio", BLKIO_READS)?.1, name)?
+            }
+            CgroupVersion::Two => {
+                find_controller("io", BLKIO_READS)?;
                 memory_dir.to_owned()
             }
         };
@@ -160,10 +168,10 @@ impl Disk {
 }
 
 /// The version and the directory of a controller. `file` exists in version 1 only.
-fn find(controller: &str, file: &str) -> Result<(Version, PathBuf)> {
+fn find_controller(controller: &str, file: &str) -> Result<(CgroupVersion, PathBuf)> {
     let one = Path::new(ROOT).join(controller);
     if one.join(file).exists() {
-        return Ok((Version::One, one));
+        return Ok((CgroupVersion::One, one));
     }
     let controllers =
         fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).unwrap_or_default();
@@ -171,28 +179,28 @@ fn find(controller: &str, file: &str) -> Result<(Version, PathBuf)> {
         let switch = Path::new(ROOT).join("cgroup.subtree_control");
         fs::write(&switch, format!("+{controller}"))
             .with_context(|| format!("writing {}", switch.display()))?;
-        return Ok((Version::Two, PathBuf::from(ROOT)));
+        return Ok((CgroupVersion::Two, PathBuf::from(ROOT)));
     }
     bail!("no cgroup controller {controller} under {ROOT}")
 }
 
-fn make(parent: &Path, name: &str) -> Result<PathBuf> {
+fn create_cgroup_dir(parent: &Path, name: &str) -> Result<PathBuf> {
     let dir = parent.join(name);
     fs::create_dir(&dir).with_context(|| format!("making the cgroup {}", dir.display()))?;
     Ok(dir)
 }
 
 /// The block device that holds a folder, as `major:minor`. Limits apply to whole disks, not to partitions.
-fn disk_of(folder: &Path) -> Result<String> {
-    let device = fs::metadata(folder)?.dev();
-    let named = PathBuf::from(format!(
+fn block_device(directory: &Path) -> Result<String> {
+    let device = fs::metadata(directory)?.dev();
+    let sysfs_path = PathBuf::from(format!(
         "/sys/dev/block/{}:{}",
         rustix::fs::major(device),
         rustix::fs::minor(device)
     ));
-    let mut dir = named
+    let mut dir = sysfs_path
         .canonicalize()
-        .with_context(|| format!("{} is on no disk of its own", folder.display()))?;
+        .with_context(|| format!("{} is on no disk of its own", directory.display()))?;
     if dir.join("partition").exists() {
         dir.pop();
     }
@@ -207,26 +215,26 @@ fn field(text: &str, name: &str) -> Option<u64> {
 
 /// Samples the anonymous memory of a cgroup until it is dropped.
 pub(crate) struct MemorySampler {
-    highest: Arc<AtomicU64>,
+    peak: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
 impl MemorySampler {
     pub(crate) fn start(group: Arc<Cgroup>) -> Self {
-        let highest = Arc::new(AtomicU64::new(0));
-        let seen = Arc::clone(&highest);
+        let peak = Arc::new(AtomicU64::new(0));
+        let seen = Arc::clone(&peak);
         let task = tokio::spawn(async move {
             loop {
                 seen.fetch_max(group.anonymous_bytes().unwrap_or(0), Ordering::Relaxed);
-                tokio::time::sleep(SAMPLE_EVERY).await;
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
         });
-        Self { highest, task }
+        Self { peak, task }
     }
 
     /// The peak in bytes since the last call.
-    pub(crate) fn take_highest(&self) -> u64 {
-        self.highest.swap(0, Ordering::Relaxed)
+    pub(crate) fn take_peak(&self) -> u64 {
+        self.peak.swap(0, Ordering::Relaxed)
     }
 }
 
@@ -241,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_by_their_whole_name() {
+    fn fields_are_matched_by_their_full_name() {
         let one = "oom_kill_disable 0\nunder_oom 0\noom_kill 3\n";
         assert_eq!(field(one, "oom_kill"), Some(3));
         assert_eq!(field("anon_thp 7\nanon 5\n", "anon"), Some(5));

@@ -15,45 +15,50 @@ use anyhow::{Context, Result};
 use hdrhistogram::Histogram;
 use tempfile::NamedTempFile;
 
-use crate::load::Stop;
+use crate::load::RunDeadline;
 
 /// A sync that takes longer counts as a stall.
-const STALL: Duration = Duration::from_millis(5);
+const STALL_THRESHOLD: Duration = Duration::from_millis(5);
 /// The largest share of time in stalls that leaves percentiles alone. With a hundredth, stalls would decide p99.
-const CALM_SHARE: f64 = 0.001;
+const STALL_FRACTION_MAX: f64 = 0.001;
 const BLOCK_BYTES: usize = 4096;
 /// Few enough for the page cache to hold the file, and more than one, so that no block is written twice in a row.
 const BLOCKS: u64 = 256;
 
 /// The fsync latencies of a probe.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Stalls {
+pub(crate) struct FsyncStats {
     median: Duration,
     longest: Duration,
     /// The share of time in stalls. Pauses count as time without stalls.
-    share: f64,
+    stall_fraction: f64,
 }
 
-impl Stalls {
+impl FsyncStats {
     /// Runs the probe in a folder until `stop`, with a pause between two syncs.
     ///
     /// # Errors
     /// The file can't be created, written or synced.
-    pub(crate) async fn probe(folder: &Path, pause: Duration, stop: Stop) -> Result<Self> {
-        let file = NamedTempFile::new_in(folder).context("creating the file of the disk probe")?;
-        let _end = EndOnDrop(stop.clone());
+    pub(crate) async fn probe(
+        directory: &Path,
+        pause: Duration,
+        stop: RunDeadline,
+    ) -> Result<Self> {
+        let file =
+            NamedTempFile::new_in(directory).context("creating the file of the disk probe")?;
+        let _stop_guard = StopOnDrop(stop.clone());
         tokio::task::spawn_blocking(move || overwrite(file.as_file(), pause, &stop))
             .await?
             .context("the disk probe")
     }
 
     /// Whether stalls are rare enough to ignore.
-    pub(crate) fn is_calm(&self) -> bool {
-        self.share <= CALM_SHARE
+    pub(crate) fn is_stable(&self) -> bool {
+        self.stall_fraction <= STALL_FRACTION_MAX
     }
 }
 
-impl fmt::Display for Stalls {
+impl fmt::Display for FsyncStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         write!(
@@ -61,22 +66,22 @@ impl fmt::Display for Stalls {
             "p50 {:.2} ms, {:.1} at most, {:.2} % of the time in stalls",
             ms(self.median),
             ms(self.longest),
-            self.share * 100.0
+            self.stall_fraction * 100.0
         )
     }
 }
 
 /// Ends the probe's thread if its future is dropped.
-struct EndOnDrop(Stop);
+struct StopOnDrop(RunDeadline);
 
-impl Drop for EndOnDrop {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.now();
+        self.0.stop_now();
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "a pause of a load is no wait for a condition")]
-fn overwrite(file: &File, pause: Duration, stop: &Stop) -> Result<Stalls> {
+fn overwrite(file: &File, pause: Duration, stop: &RunDeadline) -> Result<FsyncStats> {
     let block = [1; BLOCK_BYTES];
     let write = |index: u64| file.write_all_at(&block, index * BLOCK_BYTES as u64);
     // The first write of a block allocates it, and the file system's work for that is not to be measured.
@@ -85,28 +90,28 @@ fn overwrite(file: &File, pause: Duration, stop: &Stop) -> Result<Stalls> {
     }
     file.sync_all()?;
 
-    let mut all = Histogram::<u64>::new(3)?;
+    let mut latencies = Histogram::<u64>::new(3)?;
     let (mut longest, mut stalled) = (Duration::ZERO, Duration::ZERO);
     let started = Instant::now();
     for index in (0..BLOCKS).cycle() {
         let before = Instant::now();
         write(index)?;
         file.sync_data()?;
-        let taken = before.elapsed();
-        all.record(u64::try_from(taken.as_micros())?)?;
-        longest = longest.max(taken);
-        if taken > STALL {
-            stalled += taken;
+        let latency = before.elapsed();
+        latencies.record(u64::try_from(latency.as_micros())?)?;
+        longest = longest.max(latency);
+        if latency > STALL_THRESHOLD {
+            stalled += latency;
         }
         if stop.is_past(Instant::now()) {
             break;
         }
         std::thread::sleep(pause);
     }
-    let share = stalled.as_secs_f64() / started.elapsed().as_secs_f64();
+    let stall_fraction = stalled.as_secs_f64() / started.elapsed().as_secs_f64();
     // The histogram returns the upper bound of a bucket.
-    let median = Duration::from_micros(all.value_at_quantile(0.5)).min(longest);
-    Ok(Stalls { median, longest, share })
+    let median = Duration::from_micros(latencies.value_at_quantile(0.5)).min(longest);
+    Ok(FsyncStats { median, longest, stall_fraction })
 }
 
 #[cfg(test)]
@@ -114,36 +119,36 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_plain_program_meets_the_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let stalls =
-            Stalls::probe(folder.path(), Duration::ZERO, Stop::after(Duration::from_millis(20)))
-                .await
-                .unwrap();
+    async fn probe_measures_fsync_latency_and_cleans_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let stalls = FsyncStats::probe(
+            directory.path(),
+            Duration::ZERO,
+            RunDeadline::after(Duration::from_millis(20)),
+        )
+        .await
+        .unwrap();
         assert!(
-            stalls.longest >= stalls.median && (0.0..=1.0).contains(&stalls.share),
+            stalls.longest >= stalls.median && (0.0..=1.0).contains(&stalls.stall_fraction),
             "{stalls:?}"
         );
         assert!(
-            Stalls { share: 0.0, ..stalls.clone() }.is_calm()
-                && !Stalls { share: 0.01, ..stalls }.is_calm()
+            FsyncStats { stall_fraction: 0.0, ..stalls.clone() }.is_stable()
+                && !FsyncStats { stall_fraction: 0.01, ..stalls }.is_stable()
         );
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "the file is gone");
-        let stop = Stop::after(Duration::from_secs(600));
-        let unwanted = tokio::time::timeout(
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "the file is gone");
+        let stop = RunDeadline::after(Duration::from_secs(600));
+        let dropped = tokio::time::timeout(
             Duration::from_millis(1),
-            Stalls::probe(folder.path(), Duration::ZERO, stop.clone()),
+            FsyncStats::probe(directory.path(), Duration::ZERO, stop.clone()),
         )
         .await;
+        assert!(dropped.is_err() && stop.is_past(Instant::now()), "what nobody waits for is ended");
         assert!(
-            unwanted.is_err() && stop.is_past(Instant::now()),
-            "what nobody waits for is ended"
-        );
-        assert!(
-            Stalls::probe(
-                &folder.path().join("missing"),
+            FsyncStats::probe(
+                &directory.path().join("missing"),
                 Duration::ZERO,
-                Stop::after(Duration::ZERO)
+                RunDeadline::after(Duration::ZERO)
             )
             .await
             .is_err()

@@ -18,10 +18,10 @@ use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 
 /// The time-out of a request.
-const REQUEST_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One keep-alive connection.
-pub(crate) struct Http {
+pub(crate) struct HttpClient {
     sender: SendRequest<Full<Bytes>>,
     /// Polled by the task that waits for the response. A task of its own would cost two more context switches per request.
     connection: Connection<TokioIo<TcpStream>, Full<Bytes>>,
@@ -30,12 +30,12 @@ pub(crate) struct Http {
 
 /// A response with its whole body.
 #[derive(Debug)]
-pub(crate) struct HttpAnswer {
+pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
 }
 
-impl Http {
+impl HttpClient {
     /// Connects to a port on loopback.
     pub(crate) async fn connect(port: u16) -> Result<Self> {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
@@ -60,22 +60,22 @@ impl Http {
     }
 
     /// Sends a request and reads the whole response.
-    pub(crate) async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<HttpAnswer> {
+    pub(crate) async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<HttpResponse> {
         let Self { sender, connection, .. } = self;
         let exchange = async {
             sender.ready().await?;
             let response = sender.send_request(request).await?;
             let status = response.status();
             let body = response.into_body().collect().await?.to_bytes();
-            Ok::<_, hyper::Error>(HttpAnswer { status, body })
+            Ok::<_, hyper::Error>(HttpResponse { status, body })
         };
         let driven = drive(Pin::new(connection), exchange);
-        Ok(tokio::time::timeout(REQUEST_MAX, driven)
+        Ok(tokio::time::timeout(REQUEST_TIMEOUT, driven)
             .await
-            .with_context(|| format!("no answer within {REQUEST_MAX:?}"))??)
+            .with_context(|| format!("no answer within {REQUEST_TIMEOUT:?}"))??)
     }
 
-    pub(crate) async fn get(&mut self, path: &str) -> Result<HttpAnswer> {
+    pub(crate) async fn get(&mut self, path: &str) -> Result<HttpResponse> {
         let request = self.request(Method::GET, path, Bytes::new())?;
         self.send(request).await
     }
@@ -105,8 +105,8 @@ async fn drive<T>(
     let mut is_open = true;
     poll_fn(|cx| {
         // Before the connection, which then finds the request to send; and after it, since it brings the response.
-        if let Poll::Ready(done) = exchange.as_mut().poll(cx) {
-            return Poll::Ready(done);
+        if let Poll::Ready(result) = exchange.as_mut().poll(cx) {
+            return Poll::Ready(result);
         }
         // The exchange returns the error of a broken connection.
         is_open = is_open && connection.as_mut().poll(cx).is_pending();
@@ -115,17 +115,17 @@ async fn drive<T>(
     .await
 }
 
-impl HttpAnswer {
+impl HttpResponse {
     /// Parses the body as JSON. A status other than 2xx is an error that contains the start of the body.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         if !self.status.is_success() {
-            bail!("answered {}: {}", self.status, self.start());
+            bail!("answered {}: {}", self.status, self.body_excerpt());
         }
         serde_json::from_slice(&self.body)
-            .with_context(|| format!("unexpected answer: {}", self.start()))
+            .with_context(|| format!("unexpected answer: {}", self.body_excerpt()))
     }
 
-    fn start(&self) -> String {
+    fn body_excerpt(&self) -> String {
         String::from_utf8_lossy(&self.body).chars().take(300).collect()
     }
 }

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 
 use crate::{
     cgroup::Cgroup,
-    http::Http,
-    load::{Dialect, Server},
+    http::HttpClient,
+    load::{Dialect, LoadTarget},
     workload::{BASE, Entry, Page, batch_body, key, key_path},
 };
 
@@ -23,7 +23,7 @@ pub(crate) struct Setup<'a> {
     /// The binary.
     pub(crate) binary: &'a Path,
     /// The parent folder of the data directory.
-    pub(crate) work: &'a Path,
+    pub(crate) work_dir: &'a Path,
     pub(crate) cgroup: Option<&'a Cgroup>,
     /// Settings that differ from the defaults, as environment variables.
     pub(crate) settings: Vec<(&'static str, String)>,
@@ -40,7 +40,7 @@ pub(crate) struct Kvstore {
 impl Kvstore {
     /// Starts a server with an empty data directory and waits for its health check.
     pub(crate) async fn start(setup: Setup<'_>) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("kvstore-").tempdir_in(setup.work)?;
+        let dir = tempfile::Builder::new().prefix("kvstore-").tempdir_in(setup.work_dir)?;
         let mut launch = Launch::new(setup.binary, dir.path(), "data")?;
         launch.wrapper = setup.cgroup.map_or_else(Vec::new, |cgroup| cgroup.wrapper().into());
         launch
@@ -52,17 +52,17 @@ impl Kvstore {
     }
 
     /// The target for load generators.
-    pub(crate) const fn server(&self) -> Server {
-        Server { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
+    pub(crate) const fn server(&self) -> LoadTarget {
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
     }
 
     /// The total size of the files in the data directory whose names end like this.
     pub(crate) fn stored_bytes(&self, extension: &str) -> u64 {
-        bytes_below(&self.launch.data_dir, extension)
+        total_file_bytes(&self.launch.data_dir, extension)
     }
 
     /// Starts a new process with the same data. Returns the time from exec to the first successful read of `known`.
-    pub(crate) async fn start_again(&mut self, known: u64) -> Result<Duration> {
+    pub(crate) async fn restart(&mut self, known: u64) -> Result<Duration> {
         self.process = self.launch.start()?;
         self.wait_for(&key_path(known)).await
     }
@@ -71,26 +71,28 @@ impl Kvstore {
         let port = self.port;
         self.process
             .wait_ready(|| async move {
-                let answer = async { Http::connect(port).await?.get(path).await };
-                answer.await.is_ok_and(|answer: crate::http::HttpAnswer| answer.status.is_success())
+                let response = async { HttpClient::connect(port).await?.get(path).await };
+                response
+                    .await
+                    .is_ok_and(|response: crate::http::HttpResponse| response.status.is_success())
             })
             .await
     }
 
-    pub(crate) async fn connect(&self) -> Result<Http> {
-        Http::connect(self.port).await
+    pub(crate) async fn connect(&self) -> Result<HttpClient> {
+        HttpClient::connect(self.port).await
     }
 
     /// Reads an entry, checks it, and returns its JSON.
     pub(crate) async fn check_entry(&self, number: u64, value_bytes: usize) -> Result<Bytes> {
-        let answer = self.connect().await?.get(&key_path(number)).await?;
-        let entry: Entry = answer.json()?;
+        let response = self.connect().await?.get(&key_path(number)).await?;
+        let entry: Entry = response.json()?;
         ensure!(
             entry.key == key(number) && entry.value.len() == value_bytes && entry.version >= 1,
             "unexpected entry under {}: {entry:?}",
             key(number)
         );
-        Ok(answer.body)
+        Ok(response.body)
     }
 
     /// A smoke test: sends one request of each measured operation and checks the responses.
@@ -136,9 +138,9 @@ impl Kvstore {
 
     /// The sum of a Prometheus metric over its labels; `None` if it does not exist.
     pub(crate) async fn metric(&self, name: &str) -> Result<Option<f64>> {
-        let answer = self.connect().await?.get("/metrics").await?;
-        ensure!(answer.status.is_success(), "/metrics answered {}", answer.status);
-        Ok(metric_sum(&String::from_utf8_lossy(&answer.body), name))
+        let response = self.connect().await?.get("/metrics").await?;
+        ensure!(response.status.is_success(), "/metrics answered {}", response.status);
+        Ok(metric_sum(&String::from_utf8_lossy(&response.body), name))
     }
 
     /// Stops the server gracefully.
@@ -148,12 +150,12 @@ impl Kvstore {
 }
 
 /// The total size of the files below a directory whose names end like this. Files deleted meanwhile are skipped.
-fn bytes_below(dir: &Path, extension: &str) -> u64 {
+fn total_file_bytes(dir: &Path, extension: &str) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     entries
         .flatten()
         .map(|entry| match entry.metadata() {
-            Ok(found) if found.is_dir() => bytes_below(&entry.path(), extension),
+            Ok(found) if found.is_dir() => total_file_bytes(&entry.path(), extension),
             Ok(found)
                 if entry.file_name().to_str().is_some_and(|name| name.ends_with(extension)) =>
             {
@@ -165,8 +167,8 @@ fn bytes_below(dir: &Path, extension: &str) -> u64 {
 }
 
 /// The server's binary: the given one, or `kvstore` beside this program.
-pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
-    let path = match given {
+pub(crate) fn binary(explicit: Option<&Path>) -> Result<PathBuf> {
+    let path = match explicit {
         Some(path) => path.to_path_buf(),
         None => std::env::current_exe()?.with_file_name("kvstore"),
     };
@@ -188,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_metric_is_summed_over_its_labels_and_no_other_is_taken_for_it() {
+    fn metric_is_matched_by_exact_name_and_summed_over_labels() {
         let text = "# HELP a_total x\n# TYPE a_total counter\na_total{l=\"x y\"} 2\na_total{l=\"z\"} 3.5\na_total_more 100\n\nb 7\n";
         assert_eq!(metric_sum(text, "a_total"), Some(5.5));
         assert_eq!(metric_sum(text, "b"), Some(7.0));
@@ -196,11 +198,11 @@ mod tests {
     }
 
     #[test]
-    fn only_wanted_files_are_counted_in_all_folders() {
+    fn only_matching_files_are_counted_recursively() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("db")).unwrap();
         std::fs::write(dir.path().join("db/000012.log"), [0; 10]).unwrap();
         std::fs::write(dir.path().join("db/000013.sst"), [0; 100]).unwrap();
-        assert_eq!(bytes_below(dir.path(), ".log"), 10);
+        assert_eq!(total_file_bytes(dir.path(), ".log"), 10);
     }
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::process::Command;
 
 /// The time-out of `--version`.
-const VERSION_MAX: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The environment of a benchmark run.
 #[derive(Debug, Clone, Serialize)]
@@ -19,7 +19,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Reads `/proc`.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn detect() -> Self {
         let field = |path: &str, name: &str| -> Option<String> {
             let text = std::fs::read_to_string(path).ok()?;
             let line = text.lines().find_map(|line| line.strip_prefix(name))?;
@@ -49,9 +49,9 @@ impl fmt::Display for Machine {
 }
 
 /// The first line of the output of `--version`.
-pub(crate) async fn version_of(program: &Path) -> Option<String> {
-    let asked = Command::new(program).arg("--version").kill_on_drop(true).output();
-    let output = tokio::time::timeout(VERSION_MAX, asked).await.ok()?.ok()?;
+pub(crate) async fn program_version(program: &Path) -> Option<String> {
+    let command = Command::new(program).arg("--version").kill_on_drop(true).output();
+    let output = tokio::time::timeout(VERSION_TIMEOUT, command).await.ok()?.ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.lines().next().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty())
 }

@@ -79,7 +79,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     let runtime = tokio::runtime::Runtime::new().context("starting the tokio runtime")?;
     runtime.block_on(async {
         tokio::select! {
-            done = measure(cli) => done,
+            result = measure(cli) => result,
             // Dropping the future of the benchmark ends its processes and removes its folders.
             name = interrupted() => bail!("interrupted by {}", name?),
         }

@@ -5,14 +5,17 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::{
-    load::{Load, Pace, Plan, Sample, Server, pgbench::Pgbench, redis_benchmark::RedisBenchmark},
+    load::{
+        Load, LoadTarget, Pace, Sample, WorkloadSpec, pgbench::Pgbench,
+        redis_benchmark::RedisBenchmark,
+    },
     progress::progress,
-    report::{Measurement, REQUESTS, Report, Unit},
+    report::{Measurement, REQUESTS, RateUnit, Report},
 };
 
 /// A load generator with its target.
 pub(crate) enum Runner {
-    Own(Server, Plan),
+    BuiltIn(LoadTarget, WorkloadSpec),
     Redis(RedisBenchmark),
     Pgbench(Pgbench),
 }
@@ -22,7 +25,7 @@ pub(crate) struct Contender {
     pub(crate) peer: &'static str,
     /// The name of the workload. Servers with the same name are compared.
     pub(crate) load: String,
-    pub(crate) unit: Unit,
+    pub(crate) unit: RateUnit,
     pub(crate) runner: Runner,
 }
 
@@ -44,12 +47,12 @@ impl Contender {
 /// The same workload on each of these servers.
 pub(crate) fn on_each(
     load: &str,
-    plan: Plan,
-    servers: &[(&'static str, Server)],
+    plan: WorkloadSpec,
+    servers: &[(&'static str, LoadTarget)],
 ) -> Vec<Contender> {
     servers
         .iter()
-        .map(|(peer, server)| Contender::new(peer, load, Runner::Own(*server, plan)))
+        .map(|(peer, server)| Contender::new(peer, load, Runner::BuiltIn(*server, plan)))
         .collect()
 }
 
@@ -57,7 +60,7 @@ impl Runner {
     /// The name of the load generator.
     pub(crate) const fn generator(&self) -> &'static str {
         match self {
-            Self::Own(..) => "kvstore-bench",
+            Self::BuiltIn(..) => "kvstore-bench",
             Self::Redis(_) => "redis-benchmark",
             Self::Pgbench(_) => "pgbench",
         }
@@ -65,7 +68,7 @@ impl Runner {
 
     async fn run(&mut self, connections: usize, time: Duration) -> Result<Sample> {
         match self {
-            Self::Own(server, plan) => {
+            Self::BuiltIn(server, plan) => {
                 let load = Load { server: *server, plan: *plan, connections, pace: Pace::Closed };
                 load.run_for(time).await?.sample()
             }
@@ -76,7 +79,7 @@ impl Runner {
 }
 
 /// Runs the contenders in turn and adds their measurements to the report. Every second round has the reverse order.
-pub(crate) async fn alternate(
+pub(crate) async fn run_interleaved(
     contenders: &mut [Contender],
     connections: usize,
     schedule: Schedule,
@@ -84,11 +87,11 @@ pub(crate) async fn alternate(
 ) -> Result<()> {
     let mut samples = vec![Vec::new(); contenders.len()];
     for round in 0..schedule.rounds {
-        let mut turn: Vec<_> = contenders.iter_mut().zip(&mut samples).collect();
+        let mut order: Vec<_> = contenders.iter_mut().zip(&mut samples).collect();
         if round % 2 == 1 {
-            turn.reverse();
+            order.reverse();
         }
-        for (contender, found) in turn {
+        for (contender, results) in order {
             progress!(
                 "{} on {}, {connections} connections, round {}",
                 contender.load,
@@ -96,14 +99,14 @@ pub(crate) async fn alternate(
                 round + 1
             );
             let sample = contender.runner.run(connections, schedule.time).await;
-            found.push(sample.with_context(|| {
+            results.push(sample.with_context(|| {
                 format!("{} on {} with {connections} connections", contender.load, contender.peer)
             })?);
         }
     }
-    for (contender, found) in contenders.iter().zip(&samples) {
+    for (contender, results) in contenders.iter().zip(&samples) {
         let measured =
-            Measurement::of(&contender.load, contender.peer, connections, contender.unit, found);
+            Measurement::of(&contender.load, contender.peer, connections, contender.unit, results);
         report
             .measurements
             .push(Measurement { generator: contender.runner.generator(), ..measured });

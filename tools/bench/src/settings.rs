@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::{report::Purpose, rounds::Schedule};
+use crate::{report::RunPurpose, rounds::Schedule};
 
 /// The numbers of connections at which workloads are measured.
 const CONNECTIONS: [usize; 3] = [1, 64, 256];
@@ -62,7 +62,7 @@ pub(crate) struct Defaults {
 
 impl Settings {
     /// Whether `--only` selects this group.
-    pub(crate) fn wants(&self, group: &str) -> bool {
+    pub(crate) fn is_selected(&self, group: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|name| name == group)
     }
 
@@ -92,12 +92,12 @@ impl Settings {
         }
     }
 
-    pub(crate) const fn purpose(&self) -> Purpose {
-        if self.quick { Purpose::Try } else { Purpose::Judge }
+    pub(crate) const fn purpose(&self) -> RunPurpose {
+        if self.quick { RunPurpose::Try } else { RunPurpose::Judge }
     }
 
     /// The settings for the head of the report.
-    pub(crate) fn described(&self, defaults: Defaults) -> Vec<(&'static str, String)> {
+    pub(crate) fn describe(&self, defaults: Defaults) -> Vec<(&'static str, String)> {
         let Schedule { rounds, time, .. } = self.schedule(defaults);
         let mut all = vec![
             ("rounds", rounds.to_string()),
@@ -136,8 +136,8 @@ pub(crate) fn is_in_memory(path: &Path) -> Result<bool> {
 
 /// Free bytes on the file system of a folder.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64> {
-    let found = rustix::fs::statvfs(path)?;
-    Ok(found.f_bavail.saturating_mul(found.f_frsize))
+    let stats = rustix::fs::statvfs(path)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_told_from_a_disk() {
+    fn in_memory_file_system_is_detected() {
         assert!(is_in_memory(Path::new("/dev/shm")).unwrap());
         assert!(!is_in_memory(Path::new("/proc")).unwrap());
     }

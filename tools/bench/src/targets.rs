@@ -100,14 +100,14 @@ pub(crate) const COMPACTION: Target = at_most(
 );
 pub(crate) const REOPEN: Target =
     at_most("reopen", "reopening after kill -9 with 64 MiB of log to replay", "s", 1.0, Some(0.3));
-pub(crate) const LISTENER: Target = at_most(
+pub(crate) const WATCH_LATENCY: Target = at_most(
     "listener",
     "p99 from sending a PUT to a listener that has it, at 1,000 writes a second",
     "ms",
     20.0,
     Some(3.0),
 );
-pub(crate) const LISTENERS: Target = ratio(
+pub(crate) const MANY_WATCHERS: Target = ratio(
     "listeners",
     "durable PUT, 64 connections, beside 1,000 listeners with a prefix each, against none",
     0.7,
@@ -153,7 +153,7 @@ pub(crate) const BACKUP: Target = at_most(
     20.0,
     None,
 );
-pub(crate) const START: Target =
+pub(crate) const STARTUP: Target =
     at_most("start", "from starting the binary to its first answer", "s", 1.0, None);
 
 pub(crate) const POSTGRES_GET: Target = ratio(
@@ -238,7 +238,7 @@ pub(crate) const LARGE_HOT_PUT: Target = at_most(
 
 impl Target {
     /// Compares a value with the floor and the goal. NaN does not meet any.
-    pub(crate) fn judge(&self, figure: f64) -> Verdict {
+    pub(crate) fn evaluate(&self, figure: f64) -> Verdict {
         let passes = |bound: f64| match self.bound {
             Bound::AtLeast => figure >= bound,
             Bound::AtMost => figure <= bound,
@@ -251,12 +251,12 @@ impl Target {
     }
 
     /// Formats a bound for the table.
-    pub(crate) fn show(&self, bound: f64) -> String {
-        let sign = match self.bound {
+    pub(crate) fn format_bound(&self, bound: f64) -> String {
+        let operator = match self.bound {
             Bound::AtLeast => ">=",
             Bound::AtMost => "<=",
         };
-        format!("{sign} {bound} {}", self.unit).trim_end().to_owned()
+        format!("{operator} {bound} {}", self.unit).trim_end().to_owned()
     }
 }
 
@@ -265,33 +265,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_judged_at_its_floor_and_at_what_to_reach_for() {
-        assert_eq!(PUT_64.judge(0.69), Verdict::NotMet);
-        assert_eq!(PUT_64.judge(0.7), Verdict::Met);
-        assert_eq!(PUT_64.judge(0.84), Verdict::Met);
-        assert_eq!(PUT_64.judge(0.85), Verdict::Reached);
+    fn ratio_is_compared_with_minimum_and_goal() {
+        assert_eq!(PUT_64.evaluate(0.69), Verdict::NotMet);
+        assert_eq!(PUT_64.evaluate(0.7), Verdict::Met);
+        assert_eq!(PUT_64.evaluate(0.84), Verdict::Met);
+        assert_eq!(PUT_64.evaluate(0.85), Verdict::Reached);
     }
 
     #[test]
-    fn a_time_is_judged_from_above() {
-        assert_eq!(REOPEN.judge(1.1), Verdict::NotMet);
-        assert_eq!(REOPEN.judge(1.0), Verdict::Met);
-        assert_eq!(REOPEN.judge(0.3), Verdict::Reached);
-        assert_eq!(LARGE_OOM.judge(0.0), Verdict::Met);
-        assert_eq!(LARGE_OOM.judge(1.0), Verdict::NotMet);
+    fn upper_bound_is_met_by_lower_values() {
+        assert_eq!(REOPEN.evaluate(1.1), Verdict::NotMet);
+        assert_eq!(REOPEN.evaluate(1.0), Verdict::Met);
+        assert_eq!(REOPEN.evaluate(0.3), Verdict::Reached);
+        assert_eq!(LARGE_OOM.evaluate(0.0), Verdict::Met);
+        assert_eq!(LARGE_OOM.evaluate(1.0), Verdict::NotMet);
     }
 
     #[test]
-    fn what_is_no_number_is_not_met() {
+    fn nan_and_infinity_miss_the_target() {
         for target in [PUT_64, REOPEN] {
-            assert_eq!(target.judge(f64::NAN), Verdict::NotMet, "{}", target.name);
+            assert_eq!(target.evaluate(f64::NAN), Verdict::NotMet, "{}", target.name);
         }
-        assert_eq!(REOPEN.judge(f64::INFINITY), Verdict::NotMet);
+        assert_eq!(REOPEN.evaluate(f64::INFINITY), Verdict::NotMet);
     }
 
     #[test]
     fn bounds_are_shown_with_their_direction() {
-        assert_eq!(PUT_64.show(0.85), ">= 0.85 x");
-        assert_eq!(LARGE_OOM.show(0.0), "<= 0");
+        assert_eq!(PUT_64.format_bound(0.85), ">= 0.85 x");
+        assert_eq!(LARGE_OOM.format_bound(0.0), "<= 0");
     }
 }

@@ -10,13 +10,13 @@ use tokio::process::Command;
 
 use crate::usage::peak_resident;
 
-const SAMPLE_EVERY: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The cost of running a tool.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ToolUsage {
-    pub(crate) took: Duration,
-    /// In bytes, sampled every [`SAMPLE_EVERY`].
+    pub(crate) elapsed: Duration,
+    /// In bytes, sampled every [`SAMPLE_INTERVAL`].
     pub(crate) peak_resident: u64,
 }
 
@@ -35,7 +35,7 @@ pub(crate) async fn run_measured(
         loop {
             // Fails once the process has exited.
             peak = peak_resident(pid).unwrap_or(peak);
-            tokio::time::sleep(SAMPLE_EVERY).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     };
     let output = tokio::select! {
@@ -49,7 +49,7 @@ pub(crate) async fn run_measured(
         output.status,
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    Ok(ToolUsage { took: started.elapsed(), peak_resident: peak })
+    Ok(ToolUsage { elapsed: started.elapsed(), peak_resident: peak })
 }
 
 /// Runs a tool to completion within a time limit, and returns its stdout. The error of a failed run contains its stderr.
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tool_that_fails_says_why() {
+    async fn tool_error_includes_stderr() {
         let mut command = Command::new("sh");
         command.args(["-c", "echo broken >&2; exit 3"]);
         let error = run_tool("sh", command, Duration::from_secs(10)).await.unwrap_err().to_string();

@@ -30,14 +30,14 @@ pub(crate) struct Meter {
 impl Meter {
     /// Begins a measurement.
     pub(crate) fn start(pid: u32) -> Result<Self> {
-        Ok(Self { pid, started: Instant::now(), server: ProcessTime::of(pid)?.own })
+        Ok(Self { pid, started: Instant::now(), server: ProcessTime::read(pid)?.own })
     }
 
     /// Ends the measurement. `generator` is the CPU time that the load generator used meanwhile.
     pub(crate) fn stop(&self, generator: Duration) -> Result<Usage> {
         let elapsed = self.started.elapsed().as_secs_f64();
-        let server = ProcessTime::of(self.pid)?.own.saturating_sub(self.server);
-        let ProcessMemory { resident, anonymous } = ProcessMemory::of(self.pid)?;
+        let server = ProcessTime::read(self.pid)?.own.saturating_sub(self.server);
+        let ProcessMemory { resident, anonymous } = ProcessMemory::read(self.pid)?;
         let cores = |time: Duration| time.as_secs_f64() / elapsed;
         Ok(Usage {
             server_cores: cores(server),
@@ -54,8 +54,8 @@ pub(crate) fn thread_time() -> Duration {
 }
 
 /// CPU time of the child processes that have exited.
-pub(crate) fn tools_time() -> Result<Duration> {
-    Ok(ProcessTime::of(std::process::id())?.children)
+pub(crate) fn children_time() -> Result<Duration> {
+    Ok(ProcessTime::read(std::process::id())?.children)
 }
 
 /// CPU time of a process, user and system together.
@@ -68,7 +68,7 @@ struct ProcessTime {
 
 impl ProcessTime {
     /// Reads `/proc/PID/stat`.
-    fn of(pid: u32) -> Result<Self> {
+    fn read(pid: u32) -> Result<Self> {
         let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         Self::parse(&text, clock_ticks_per_second()).context("no times in the process's stat")
     }
@@ -97,7 +97,7 @@ pub(crate) struct ProcessMemory {
 
 impl ProcessMemory {
     /// Reads `/proc/PID/status`.
-    pub(crate) fn of(pid: u32) -> Result<Self> {
+    pub(crate) fn read(pid: u32) -> Result<Self> {
         let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         Self::parse(&text).context("no VmRSS and RssAnon in the process's status")
     }
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn own_memory_is_more_than_nothing() {
-        let memory = ProcessMemory::of(std::process::id()).unwrap();
+    fn current_process_has_nonzero_memory() {
+        let memory = ProcessMemory::read(std::process::id()).unwrap();
         assert!(memory.resident >= memory.anonymous && memory.anonymous > 0, "{memory:?}");
     }
 
     #[test]
-    fn times_are_found_behind_a_name_with_spaces() {
+    fn times_are_parsed_after_a_name_with_spaces() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194304 100 0 0 0 150 50 20 10 20 0 9 0 100 1000 50";
         let seconds = |seconds: f64| Duration::from_secs_f64(seconds);
         assert_eq!(
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn work_is_seen_in_the_process_and_in_the_thread() {
+    fn cpu_work_is_counted_for_process_and_thread() {
         let meter = Meter::start(std::process::id()).unwrap();
         let before = thread_time();
         let mut sum = 0_u64;

@@ -117,15 +117,16 @@ mod tests {
     }
 
     #[test]
-    fn scattering_meets_every_number_once() {
+    fn scattered_visits_every_number_once() {
         for count in [1, 2, 1_000, 100_000] {
-            let met: HashSet<u64> = (0..count).map(|position| scattered(position, count)).collect();
-            assert_eq!(met.len() as u64, count, "count {count}");
+            let visited: HashSet<u64> =
+                (0..count).map(|position| scattered(position, count)).collect();
+            assert_eq!(visited.len() as u64, count, "count {count}");
         }
     }
 
     #[test]
-    fn a_batch_body_is_json_with_its_items() {
+    fn batch_body_contains_every_item() {
         let body: serde_json::Value = serde_json::from_str(&batch_body(0..3, 5)).unwrap();
         assert_eq!(body["items"].as_array().unwrap().len(), 3);
         assert_eq!(body["items"][2]["key"], "key:000000000002");

@@ -8,38 +8,40 @@ use kvstore_types::{
 };
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, applied, at, delete, if_absent, if_present, put, put_ttl, refused},
+    test_store::{
+        TestStore, applied, at, delete, failed_conditions, if_absent, if_present, put, put_ttl,
+    },
 };
 
 cases! {
-    a_batch_is_applied_as_a_whole: ["C1", "C13"],
-    a_failed_condition_leaves_the_whole_batch_undone: ["C1", "C11"],
-    the_largest_batch_is_applied: ["C1", "C24"],
-    readers_see_no_part_of_a_batch: ["C1", "C4", "C9"],
-    pages_show_no_part_of_a_batch: ["C1", "C4", "C5"],
-    outcomes_are_those_of_evaluate: ["C2", "C12", "C15"],
-    a_write_is_ordered_after_those_acknowledged_before_it: ["C2"],
-    crossing_batches_are_applied_one_after_the_other: ["C1", "C2"],
+    batch_is_applied_atomically: ["C1", "C13"],
+    failed_condition_rejects_the_whole_batch: ["C1", "C11"],
+    batch_of_maximum_size_is_applied: ["C1", "C24"],
+    readers_never_see_a_partial_batch: ["C1", "C4", "C9"],
+    pages_never_show_a_partial_batch: ["C1", "C4", "C5"],
+    outcomes_match_evaluate: ["C2", "C12", "C15"],
+    write_is_ordered_after_previously_acknowledged_writes: ["C2"],
+    batches_with_opposite_key_order_are_serialized: ["C1", "C2"],
 }
 
-async fn a_batch_is_applied_as_a_whole(bed: TestStore) -> Result<(), Stop> {
-    bed.put("old", "1").await?;
-    bed.put("gone", "1").await?;
+async fn batch_is_applied_atomically(harness: TestStore) -> Result<(), CaseError> {
+    harness.put("old", "1").await?;
+    harness.put("gone", "1").await?;
     let items = vec![put("new", "a"), put("old", "b"), delete("gone"), delete("never")];
-    let done = bed.apply(items).await?;
+    let done = harness.apply(items).await?;
     let kinds: Vec<_> = done.items.iter().map(|item| item.kind).collect();
     ensure_eq!(
         kinds,
         vec![Kind::Created, Kind::Updated, Kind::Deleted, Kind::Missing],
         "the kinds in the order of the items"
     );
-    let read = bed.get_many(&["new", "old", "gone", "never"]).await?;
+    let read = harness.get_many(&["new", "old", "gone", "never"]).await?;
     let headers: Vec<_> =
         read.iter().map(|entry| entry.as_ref().map(|entry| entry.header)).collect();
-    let told: Vec<_> = done.items.iter().map(|item| item.header).collect();
-    ensure_eq!(headers, told, "the headers read against those acknowledged");
+    let acknowledged: Vec<_> = done.items.iter().map(|item| item.header).collect();
+    ensure_eq!(headers, acknowledged, "the headers read against those acknowledged");
     for header in headers.into_iter().flatten() {
         ensure_eq!(
             (header.revision, header.updated_at),
@@ -50,10 +52,10 @@ async fn a_batch_is_applied_as_a_whole(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn a_failed_condition_leaves_the_whole_batch_undone(bed: TestStore) -> Result<(), Stop> {
-    bed.put("kept", "1").await?;
-    bed.put("guard", "1").await?;
-    let before = bed.contents().await?;
+async fn failed_condition_rejects_the_whole_batch(harness: TestStore) -> Result<(), CaseError> {
+    harness.put("kept", "1").await?;
+    harness.put("guard", "1").await?;
+    let before = harness.contents().await?;
     for failing in [
         if_absent(put("guard", "2")),
         if_present(put("none", "2")),
@@ -65,9 +67,9 @@ async fn a_failed_condition_leaves_the_whole_batch_undone(bed: TestStore) -> Res
             let mut items = vec![others[position % 3].clone(), others[(position + 1) % 3].clone()];
             items.dedup_by(|a, b| a.key == b.key);
             items.insert(position.min(items.len()), failing.clone());
-            refused(bed.write(items).await?)?;
+            failed_conditions(harness.write(items).await?)?;
             ensure_eq!(
-                bed.contents().await?,
+                harness.contents().await?,
                 before,
                 "the contents after a batch that failed at {position}"
             );
@@ -76,13 +78,13 @@ async fn a_failed_condition_leaves_the_whole_batch_undone(bed: TestStore) -> Res
     Ok(())
 }
 
-async fn the_largest_batch_is_applied(bed: TestStore) -> Result<(), Stop> {
+async fn batch_of_maximum_size_is_applied(harness: TestStore) -> Result<(), CaseError> {
     let items: Vec<_> = (0..BATCH_ITEMS_MAX)
         .map(|number| put(&format!("key-{number:05}"), number.to_string()))
         .collect();
-    let done = bed.apply(items).await?;
+    let done = harness.apply(items).await?;
     ensure_eq!(done.items.len(), BATCH_ITEMS_MAX, "outcomes");
-    let contents = bed.contents().await?;
+    let contents = harness.contents().await?;
     ensure_eq!(contents.len(), BATCH_ITEMS_MAX, "entries");
     for (number, entry) in contents.iter().enumerate() {
         ensure_eq!(entry.key.as_str(), format!("key-{number:05}"), "the key at {number}");
@@ -98,26 +100,26 @@ async fn the_largest_batch_is_applied(bed: TestStore) -> Result<(), Stop> {
 }
 
 /// Keys that the same batches overwrite under readers.
-const SHARED: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+const SHARED_KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 /// Writes the number of the round under all shared keys; one more key is there in even rounds alone.
-async fn write_round(bed: TestStore, round: u64) -> Result<(), Stop> {
-    let mut items: Vec<_> = SHARED.iter().map(|key| put(key, round.to_string())).collect();
+async fn write_round(harness: TestStore, round: u64) -> Result<(), CaseError> {
+    let mut items: Vec<_> = SHARED_KEYS.iter().map(|key| put(key, round.to_string())).collect();
     items.push(if round.is_multiple_of(2) {
         put("even", round.to_string())
     } else {
         delete("even")
     });
-    bed.apply(items).await.map(drop)
+    harness.apply(items).await.map(drop)
 }
 
 /// What a reader found in one snapshot: all of a batch, or nothing of it.
 fn check_snapshot<'a>(
     values: impl IntoIterator<Item = (&'a str, Option<(Revision, Vec<u8>)>)>,
-) -> Result<Option<Revision>, Stop> {
+) -> Result<Option<Revision>, CaseError> {
     let found: BTreeMap<_, _> = values.into_iter().collect();
     let first = found.get("a").cloned().flatten();
-    for key in SHARED {
+    for key in SHARED_KEYS {
         ensure_eq!(
             found.get(key).cloned().flatten(),
             first,
@@ -134,55 +136,55 @@ fn check_snapshot<'a>(
     Ok(first.map(|(revision, _)| revision))
 }
 
-async fn readers_see_no_part_of_a_batch(bed: TestStore) -> Result<(), Stop> {
-    let keys = [&SHARED[..], &["even"]].concat();
+async fn readers_never_see_a_partial_batch(harness: TestStore) -> Result<(), CaseError> {
+    let keys = [&SHARED_KEYS[..], &["even"]].concat();
     let mut last = Revision(0);
-    let mut writing = bed.keep_writing(write_round);
-    while writing.next_look().is_some() {
-        let read = bed.get_many(&keys).await?;
+    let mut writing = harness.keep_writing(write_round);
+    while writing.next_check().is_some() {
+        let read = harness.get_many(&keys).await?;
         let states = read.into_iter().map(|entry| {
             entry.map(|entry| (entry.header.revision, entry.value.unwrap_or_default().to_vec()))
         });
-        if bed.has_common_snapshot() {
+        if harness.has_common_snapshot() {
             let revision = check_snapshot(keys.iter().copied().zip(states))?.unwrap_or(last);
             ensure!(revision >= last, "a later read showed revision {revision} after {last}");
             last = revision;
         }
     }
-    writing.end().await?;
-    pages_are_whole(&bed).await?;
-    bed.shown_with_snapshots()
+    writing.stop().await?;
+    check_pages_are_consistent(&harness).await?;
+    harness.snapshot_verdict()
 }
 
 /// Checks all that is there, in both directions.
-async fn pages_are_whole(bed: &TestStore) -> Result<(), Stop> {
+async fn check_pages_are_consistent(harness: &TestStore) -> Result<(), CaseError> {
     for reverse in [false, true] {
         let page =
-            bed.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }).await?;
+            harness.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }).await?;
         check_page(&page.entries)?;
     }
     Ok(())
 }
 
-fn check_page(entries: &[Entry]) -> Result<(), Stop> {
+fn check_page(entries: &[Entry]) -> Result<(), CaseError> {
     let state =
         |entry: &Entry| (entry.header.revision, entry.value.clone().unwrap_or_default().to_vec());
     check_snapshot(entries.iter().map(|entry| (entry.key.as_str(), Some(state(entry))))).map(drop)
 }
 
-async fn pages_show_no_part_of_a_batch(bed: TestStore) -> Result<(), Stop> {
-    let mut writing = bed.keep_writing(write_round);
-    while let Some(number) = writing.next_look() {
-        let page = bed
+async fn pages_never_show_a_partial_batch(harness: TestStore) -> Result<(), CaseError> {
+    let mut writing = harness.keep_writing(write_round);
+    while let Some(number) = writing.next_check() {
+        let page = harness
             .read_range(&RangeQuery { reverse: number % 2 == 1, ..RangeQuery::of(KeyRange::all()) })
             .await?;
-        if bed.has_common_snapshot() {
+        if harness.has_common_snapshot() {
             check_page(&page.entries)?;
         }
     }
-    writing.end().await?;
-    pages_are_whole(&bed).await?;
-    bed.shown_with_snapshots()
+    writing.stop().await?;
+    check_pages_are_consistent(&harness).await?;
+    harness.snapshot_verdict()
 }
 
 /// What a store is: headers, records, and the last revision and stamp. Evaluates without any store.
@@ -194,13 +196,13 @@ struct Model {
 
 impl Model {
     /// Evaluates a batch under the revision and stamp that the store says it gave it.
-    fn write(&mut self, batch: &WriteBatch, revision: Revision, stamp: Timestamp) -> Outcome {
+    fn write(&mut self, batch: &WriteBatch, revision: Revision, timestamp: Timestamp) -> Outcome {
         let current: Vec<_> =
             batch.items().iter().map(|item| self.headers.get(item.key.as_str()).copied()).collect();
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key.as_str()));
         // Nothing is patched here, so no value is asked for.
         let no_value = |_: &Key| Ok::<_, Infallible>(Value::default());
-        let Ok(evaluation) = evaluate(batch, &current, no_value, record, revision, stamp);
+        let Ok(evaluation) = evaluate(batch, &current, no_value, record, revision, timestamp);
         for change in &evaluation.changes {
             let key = change.item.key.as_str().to_owned();
             match &change.after {
@@ -215,9 +217,9 @@ impl Model {
     }
 }
 
-async fn outcomes_are_those_of_evaluate(bed: TestStore) -> Result<(), Stop> {
+async fn outcomes_match_evaluate(harness: TestStore) -> Result<(), CaseError> {
     let r = |revision: u64| Revision(revision);
-    let histories: Vec<(Vec<Item>, Option<&str>)> = vec![
+    let steps: Vec<(Vec<Item>, Option<&str>)> = vec![
         (vec![delete("a")], None),
         (vec![put("a", "1")], Some("one")),
         (vec![put("a", "1")], Some("one")),
@@ -236,17 +238,17 @@ async fn outcomes_are_those_of_evaluate(bed: TestStore) -> Result<(), Stop> {
         (vec![if_present(delete("b"))], None),
     ];
     let mut model = Model::default();
-    for (step, (items, idempotency)) in histories.into_iter().enumerate() {
+    for (step, (items, idempotency)) in steps.into_iter().enumerate() {
         let batch = super::test_store::batch(items, idempotency)?;
-        let outcome = bed.store.write(Arc::clone(&batch)).await?;
-        let (revision, stamp) = match &outcome {
+        let outcome = harness.store.write(Arc::clone(&batch)).await?;
+        let (revision, timestamp) = match &outcome {
             Outcome::Applied(done) => (done.revision, done.stamp),
-            _ => (Revision(u64::MAX), bed.now()),
+            _ => (Revision(u64::MAX), harness.now()),
         };
-        ensure_eq!(outcome, model.write(&batch, revision, stamp), "the outcome of step {step}");
+        ensure_eq!(outcome, model.write(&batch, revision, timestamp), "the outcome of step {step}");
         for key in ["a", "b", "c"] {
             ensure_eq!(
-                bed.header(key).await?,
+                harness.header(key).await?,
                 model.headers.get(key).copied(),
                 "the header of {key} after step {step}"
             );
@@ -255,14 +257,19 @@ async fn outcomes_are_those_of_evaluate(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn a_write_is_ordered_after_those_acknowledged_before_it(bed: TestStore) -> Result<(), Stop> {
-    let mut last = bed.put("key", "0").await?;
+async fn write_is_ordered_after_previously_acknowledged_writes(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let mut last = harness.put("key", "0").await?;
     for round in 1..=50_u64 {
-        let others = bed
-            .race(4, |bed, task| async move { bed.put(&format!("other-{task}"), "x").await })
+        let others = harness
+            .race(
+                4,
+                |harness, task| async move { harness.put(&format!("other-{task}"), "x").await },
+            )
             .await?;
         ensure_eq!(others.len(), 4, "the other writers' answers");
-        let header = bed.put("key", round.to_string()).await?;
+        let header = harness.put("key", round.to_string()).await?;
         ensure!(
             header.revision > last.revision,
             "revision {} came after {}",
@@ -281,16 +288,19 @@ async fn a_write_is_ordered_after_those_acknowledged_before_it(bed: TestStore) -
     Ok(())
 }
 
-async fn crossing_batches_are_applied_one_after_the_other(bed: TestStore) -> Result<(), Stop> {
-    let done = bed
-        .race(12, |bed, task| async move {
+async fn batches_with_opposite_key_order_are_serialized(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let done = harness
+        .race(12, |harness, task| async move {
             let mut revisions = Vec::new();
             for round in 0..20 {
                 let value = format!("{task}-{round}");
                 let (first, second) =
                     if task % 2 == 0 { ("left", "right") } else { ("right", "left") };
-                let done =
-                    applied(bed.write(vec![put(first, value.clone()), put(second, value)]).await?)?;
+                let done = applied(
+                    harness.write(vec![put(first, value.clone()), put(second, value)]).await?,
+                )?;
                 let versions: Vec<_> = done
                     .items
                     .iter()
@@ -314,9 +324,12 @@ async fn crossing_batches_are_applied_one_after_the_other(bed: TestStore) -> Res
         order.windows(2).all(|pair| pair[0].1 < pair[1].1),
         "revisions grow with versions: {order:?}"
     );
-    let read = bed.get_many(&["left", "right"]).await?;
-    let ends: Vec<_> =
+    let read = harness.get_many(&["left", "right"]).await?;
+    let final_states: Vec<_> =
         read.into_iter().flatten().map(|entry| (entry.header, entry.value)).collect();
-    ensure!(ends.len() == 2 && ends[0] == ends[1], "both keys end with the last batch: {ends:?}");
+    ensure!(
+        final_states.len() == 2 && final_states[0] == final_states[1],
+        "both keys end with the last batch: {final_states:?}"
+    );
     Ok(())
 }

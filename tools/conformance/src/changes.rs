@@ -5,36 +5,39 @@ use std::{collections::BTreeMap, time::Duration};
 use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedPage, FeedQuery, Key, Projection};
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, pattern, put, put_ttl},
 };
 use kvstore_storage::StoreError;
 
 cases! {
-    changes_rebuild_the_store_over_restarts_and_a_crash: ["C30"],
-    pages_of_changes_end_between_batches_and_move_on_where_nothing_matches: ["C30"],
-    an_expiry_is_told_also_where_the_key_was_written_again: ["C30", "C4"],
-    changes_that_are_waited_for_come: ["C30"],
+    change_feed_rebuilds_the_store_across_restarts_and_a_crash: ["C30"],
+    change_pages_keep_batches_intact_and_advance_without_matches: ["C30"],
+    expiry_is_reported_even_if_the_key_is_rewritten: ["C30", "C4"],
+    long_poll_returns_on_matching_change_timeout_or_shutdown: ["C30"],
 }
 
-fn now(bed: &TestStore) -> Result<FeedCursor, Stop> {
-    match bed.store.changes_end() {
-        Err(StoreError::NotSupported(_)) => Err(Stop::Skipped("the store keeps no changes")),
+fn feed_end(harness: &TestStore) -> Result<FeedCursor, CaseError> {
+    match harness.store.changes_end() {
+        Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped("the store keeps no changes")),
         end => Ok(end?),
     }
 }
 
-fn after(after: FeedCursor) -> FeedQuery {
-    FeedQuery { after, prefix: "".into(), limit: 1_000, projection: Projection::Full }
+fn start_after(start_after: FeedCursor) -> FeedQuery {
+    FeedQuery { after: start_after, prefix: "".into(), limit: 1_000, projection: Projection::Full }
 }
 
-async fn read(bed: &TestStore, query: FeedQuery) -> Result<FeedPage, Stop> {
-    Ok(bed.store.read_changes(query, Duration::ZERO).await?.value)
+async fn read(harness: &TestStore, query: FeedQuery) -> Result<FeedPage, CaseError> {
+    Ok(harness.store.read_changes(query, Duration::ZERO).await?.value)
 }
 
 /// Applies events to what a reader has rebuilt.
-fn follow(rebuilt: &mut BTreeMap<Key, Entry>, events: Vec<ChangeEvent>) -> Result<(), Stop> {
+fn apply_events(
+    rebuilt: &mut BTreeMap<Key, Entry>,
+    events: Vec<ChangeEvent>,
+) -> Result<(), CaseError> {
     for event in events {
         match event {
             ChangeEvent::Put(entry) => drop(rebuilt.insert(entry.key.clone(), entry)),
@@ -51,55 +54,56 @@ fn follow(rebuilt: &mut BTreeMap<Key, Entry>, events: Vec<ChangeEvent>) -> Resul
     Ok(())
 }
 
-async fn changes_rebuild_the_store_over_restarts_and_a_crash(
-    mut bed: TestStore,
-) -> Result<(), Stop> {
-    let (mut place, mut rebuilt) = (now(&bed)?, BTreeMap::new());
+async fn change_feed_rebuilds_the_store_across_restarts_and_a_crash(
+    mut harness: TestStore,
+) -> Result<(), CaseError> {
+    let (mut cursor, mut rebuilt) = (feed_end(&harness)?, BTreeMap::new());
     for round in 0..60_usize {
         let key = |number: usize| format!("k{:02}", (round * 7 + number) % 23);
         let large = pattern(if round % 10 == 3 { 300_000 } else { 50 });
-        bed.apply(vec![
-            put(&key(0), large),
-            put(&key(1), format!("{round}")),
-            put_ttl(&key(2), "mortal", 5),
-        ])
-        .await?;
-        bed.write(vec![delete(&key(0)), delete("absent")]).await?;
+        harness
+            .apply(vec![
+                put(&key(0), large),
+                put(&key(1), format!("{round}")),
+                put_ttl(&key(2), "mortal", 5),
+            ])
+            .await?;
+        harness.write(vec![delete(&key(0)), delete("absent")]).await?;
         if round % 20 == 7 {
-            bed = bed.reopen().await?;
+            harness = harness.reopen().await?;
         }
-        bed.advance(1);
+        harness.advance(1);
         // Few at a time, and not all of them.
-        let page = read(&bed, FeedQuery { limit: 2, ..after(place) }).await?;
-        ensure!(page.next != place, "round {round}: nothing was read");
-        place = page.next;
-        follow(&mut rebuilt, page.events)?;
+        let page = read(&harness, FeedQuery { limit: 2, ..start_after(cursor) }).await?;
+        ensure!(page.next != cursor, "round {round}: nothing was read");
+        cursor = page.next;
+        apply_events(&mut rebuilt, page.events)?;
     }
-    bed = bed.crash().await?;
-    bed.advance(10);
-    while place != now(&bed)? {
-        let page = read(&bed, after(place)).await?;
-        place = page.next;
-        follow(&mut rebuilt, page.events)?;
+    harness = harness.crash().await?;
+    harness.advance(10);
+    while cursor != feed_end(&harness)? {
+        let page = read(&harness, start_after(cursor)).await?;
+        cursor = page.next;
+        apply_events(&mut rebuilt, page.events)?;
     }
     // What has expired may not be removed yet.
-    rebuilt.retain(|_, entry| entry.header.expires_at.is_none_or(|end| end > bed.now()));
-    let stored = bed.contents().await?;
+    rebuilt.retain(|_, entry| entry.header.expires_at.is_none_or(|end| end > harness.now()));
+    let stored = harness.contents().await?;
     ensure!(stored.len() > 5, "only {} entries are left", stored.len());
     ensure_eq!(rebuilt.into_values().collect::<Vec<_>>(), stored, "what was rebuilt");
     Ok(())
 }
 
-async fn pages_of_changes_end_between_batches_and_move_on_where_nothing_matches(
-    bed: TestStore,
-) -> Result<(), Stop> {
-    let begin = now(&bed)?;
+async fn change_pages_keep_batches_intact_and_advance_without_matches(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let start = feed_end(&harness)?;
     for batch in 0..3 {
-        bed.apply((0..4).map(|item| put(&format!("{batch}/{item}"), "v")).collect()).await?;
+        harness.apply((0..4).map(|item| put(&format!("{batch}/{item}"), "v")).collect()).await?;
     }
-    let mut place = begin;
+    let mut cursor = start;
     for batch in 0..3 {
-        let page = read(&bed, FeedQuery { limit: 1, ..after(place) }).await?;
+        let page = read(&harness, FeedQuery { limit: 1, ..start_after(cursor) }).await?;
         let key = |event: &ChangeEvent| {
             if let ChangeEvent::Put(entry) = event { entry.key.to_string() } else { String::new() }
         };
@@ -109,11 +113,11 @@ async fn pages_of_changes_end_between_batches_and_move_on_where_nothing_matches(
             expected,
             "a page of batch {batch}"
         );
-        place = page.next;
+        cursor = page.next;
     }
     let one = read(
-        &bed,
-        FeedQuery { prefix: "1/".into(), projection: Projection::Header, ..after(begin) },
+        &harness,
+        FeedQuery { prefix: "1/".into(), projection: Projection::Header, ..start_after(start) },
     )
     .await?;
     let is_header =
@@ -123,51 +127,54 @@ async fn pages_of_changes_end_between_batches_and_move_on_where_nothing_matches(
         "headers of one prefix: {:?}",
         one.events
     );
-    let none = read(&bed, FeedQuery { prefix: "none".into(), ..after(begin) }).await?;
-    ensure_eq!((none.events, none.next), (Vec::new(), place), "where nothing matches");
+    let none = read(&harness, FeedQuery { prefix: "none".into(), ..start_after(start) }).await?;
+    ensure_eq!((none.events, none.next), (Vec::new(), cursor), "where nothing matches");
     Ok(())
 }
 
-async fn an_expiry_is_told_also_where_the_key_was_written_again(
-    bed: TestStore,
-) -> Result<(), Stop> {
-    let begin = now(&bed)?;
-    bed.apply(vec![put_ttl("lease", "first", 1)]).await?;
-    bed.advance(2);
-    ensure_eq!(bed.value("lease").await?, None, "the expired entry");
-    bed.put("lease", "second").await?;
-    let kinds = read(&bed, after(begin)).await?.events.into_iter().map(|event| match event {
-        ChangeEvent::Put(_) => "put",
-        ChangeEvent::Deleted { .. } => "delete",
-        ChangeEvent::Expired { .. } => "expire",
-    });
+async fn expiry_is_reported_even_if_the_key_is_rewritten(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let start = feed_end(&harness)?;
+    harness.apply(vec![put_ttl("lease", "first", 1)]).await?;
+    harness.advance(2);
+    ensure_eq!(harness.value("lease").await?, None, "the expired entry");
+    harness.put("lease", "second").await?;
+    let kinds =
+        read(&harness, start_after(start)).await?.events.into_iter().map(|event| match event {
+            ChangeEvent::Put(_) => "put",
+            ChangeEvent::Deleted { .. } => "delete",
+            ChangeEvent::Expired { .. } => "expire",
+        });
     ensure_eq!(kinds.collect::<Vec<_>>(), ["put", "expire", "put"], "what became of the key");
     Ok(())
 }
 
-async fn changes_that_are_waited_for_come(bed: TestStore) -> Result<(), Stop> {
+async fn long_poll_returns_on_matching_change_timeout_or_shutdown(
+    harness: TestStore,
+) -> Result<(), CaseError> {
     const LONG: Duration = Duration::from_secs(3_600);
-    let query = FeedQuery { prefix: "wanted".into(), ..after(now(&bed)?) };
+    let query = FeedQuery { prefix: "wanted".into(), ..start_after(feed_end(&harness)?) };
     let wait = |query: FeedQuery, wait| {
-        let store = std::sync::Arc::clone(&bed.store);
+        let store = std::sync::Arc::clone(&harness.store);
         tokio::spawn(async move { store.read_changes(query, wait).await.map(|page| page.value) })
     };
-    let waits = wait(query.clone(), LONG);
+    let long_poll = wait(query.clone(), LONG);
     for number in 0..50 {
-        bed.put(&format!("other-{number}"), "v").await?;
+        harness.put(&format!("other-{number}"), "v").await?;
     }
-    ensure!(!waits.is_finished(), "it was answered with what it did not ask for");
-    bed.put("wanted", "v").await?;
-    let page = waits.await??;
+    ensure!(!long_poll.is_finished(), "it was answered with what it did not ask for");
+    harness.put("wanted", "v").await?;
+    let page = long_poll.await??;
     ensure_eq!(page.events.len(), 1, "changes");
     // Who gives up knows up to where there was nothing.
-    bed.put("other", "v").await?;
+    harness.put("other", "v").await?;
     let none =
         wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20)).await??;
-    ensure_eq!((none.events, none.next), (Vec::new(), now(&bed)?), "after the wait");
+    ensure_eq!((none.events, none.next), (Vec::new(), feed_end(&harness)?), "after the wait");
     // A shutdown waits for nobody.
-    let waits = wait(FeedQuery { after: none.next, ..query }, LONG);
-    bed.store.shutdown().await?;
-    ensure_eq!(waits.await??.events, Vec::new(), "at a shutdown");
+    let long_poll = wait(FeedQuery { after: none.next, ..query }, LONG);
+    harness.store.shutdown().await?;
+    ensure_eq!(long_poll.await??.events, Vec::new(), "at a shutdown");
     Ok(())
 }

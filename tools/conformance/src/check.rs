@@ -2,16 +2,16 @@
 
 /// What stops a case before its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stop {
+pub enum CaseError {
     /// The store does not do what the case expects.
     Failed(String),
     /// The store kept what its capabilities leave of the case: the case ends here, and well.
-    Weaker(&'static str),
+    WeakerGuarantee(&'static str),
     /// The backend can't do what the case needs, such as being opened again.
     Skipped(&'static str),
 }
 
-impl<E: std::error::Error> From<E> for Stop {
+impl<E: std::error::Error> From<E> for CaseError {
     fn from(error: E) -> Self {
         Self::Failed(format!("unexpected error: {error}"))
     }
@@ -19,19 +19,23 @@ impl<E: std::error::Error> From<E> for Stop {
 
 /// Values can be megabytes: a message shows where two differ only as far as a person would read.
 pub(super) fn brief(value: &impl std::fmt::Debug) -> String {
-    const SHOWN: usize = 600;
+    const MESSAGE_CHARS_MAX: usize = 600;
     let text = format!("{value:?}");
-    if text.len() <= SHOWN {
+    if text.len() <= MESSAGE_CHARS_MAX {
         text
     } else {
-        format!("{}... ({} bytes)", text.chars().take(SHOWN).collect::<String>(), text.len())
+        format!(
+            "{}... ({} bytes)",
+            text.chars().take(MESSAGE_CHARS_MAX).collect::<String>(),
+            text.len()
+        )
     }
 }
 
 macro_rules! ensure {
     ($holds:expr, $($message:tt)+) => {
         if !$holds {
-            return Err($crate::Stop::Failed(format!($($message)+)));
+            return Err($crate::CaseError::Failed(format!($($message)+)));
         }
     };
 }
@@ -42,7 +46,7 @@ macro_rules! ensure_eq {
         match (&$found, &$expected) {
             (found, expected) if *found == *expected => {}
             (found, expected) => {
-                return Err($crate::Stop::Failed(format!(
+                return Err($crate::CaseError::Failed(format!(
                     "{}: found {}, expected {}",
                     format_args!($($message)+),
                     $crate::check::brief(found),

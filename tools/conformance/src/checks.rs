@@ -6,162 +6,168 @@ use kvstore_types::{
 };
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{
-        TestStore, applied, at, delete, if_absent, if_present, key_of, pattern, put, put_ttl,
-        refused,
+        TestStore, applied, at, delete, failed_conditions, if_absent, if_present, key_of, pattern,
+        put, put_ttl,
     },
 };
 
 cases! {
-    a_media_type_comes_back_with_its_value: ["C28"],
-    a_check_holds_or_stops_its_batch: ["C11", "C29"],
-    a_check_changes_nothing_of_its_key: ["C12", "C13", "C29"],
-    of_two_batches_that_check_each_others_keys_one_is_applied: ["C2", "C29"],
-    on_two_nodes_a_check_holds_at_the_commit: ["C2", "C29"],
-    an_update_leaves_the_expiry: ["C17"],
+    media_type_is_returned_with_its_value: ["C28"],
+    check_passes_or_rejects_its_batch: ["C11", "C29"],
+    check_does_not_modify_its_key: ["C12", "C13", "C29"],
+    checks_prevent_write_skew: ["C2", "C29"],
+    checks_prevent_write_skew_across_two_nodes: ["C2", "C29"],
+    update_preserves_the_expiry: ["C17"],
 }
 
 fn check(key: &str) -> Item {
     Item { mutation: Mutation::Check, ..delete(key) }
 }
 
-fn typed(value: Vec<u8>, media_type: Option<&str>) -> Result<Value, Stop> {
+fn typed(value: Vec<u8>, media_type: Option<&str>) -> Result<Value, CaseError> {
     Ok(Value::from_stored(value.into(), media_type.map(MediaType::new).transpose()?))
 }
 
-async fn a_media_type_comes_back_with_its_value(bed: TestStore) -> Result<(), Stop> {
+async fn media_type_is_returned_with_its_value(harness: TestStore) -> Result<(), CaseError> {
     let long = format!("a/{}", "b".repeat(253));
     let types = [Some("image/png"), None, Some("application/json"), Some(&*long), None];
     // Sizes on both sides of what is stored inline.
     for (round, size) in [2, 5_000, 0, 70_000].into_iter().enumerate() {
         for media_type in types {
             let value = typed(pattern(size), media_type)?;
-            bed.apply(vec![Item {
-                mutation: Mutation::Put { value: value.clone(), ttl: None },
-                ..put("key", "")
-            }])
-            .await?;
-            let what = format!("{media_type:?} of {size} bytes in round {round}");
-            for look in 0..2 {
-                let entry =
-                    bed.get("key").await?.ok_or_else(|| Stop::Failed("the key is gone".into()))?;
+            harness
+                .apply(vec![Item {
+                    mutation: Mutation::Put { value: value.clone(), ttl: None },
+                    ..put("key", "")
+                }])
+                .await?;
+            let description = format!("{media_type:?} of {size} bytes in round {round}");
+            for attempt in 0..2 {
+                let entry = harness
+                    .get("key")
+                    .await?
+                    .ok_or_else(|| CaseError::Failed("the key is gone".into()))?;
                 ensure_eq!(
                     (entry.value, &entry.media_type),
                     (Some(value.bytes.clone()), &value.media_type),
-                    "look {look} at {what}"
+                    "look {attempt} at {description}"
                 );
             }
-            let many = bed.get_many(&["key"]).await?.into_iter().flatten().next();
+            let many = harness.get_many(&["key"]).await?.into_iter().flatten().next();
             ensure_eq!(
                 many.and_then(|entry| entry.media_type),
                 value.media_type.clone(),
-                "a read of many, {what}"
+                "a read of many, {description}"
             );
             ensure_eq!(
-                bed.contents().await?.first().and_then(|entry| entry.media_type.clone()),
+                harness.contents().await?.first().and_then(|entry| entry.media_type.clone()),
                 value.media_type.clone(),
-                "a page, {what}"
+                "a page, {description}"
             );
-            let header = bed
+            let header = harness
                 .store
                 .read(&key_of("key")?, Projection::Header, Consistency::Linearizable)
                 .await?;
             ensure_eq!(
                 header.and_then(|entry| entry.media_type),
                 value.media_type.clone(),
-                "a read of the header, {what}"
+                "a read of the header, {description}"
             );
         }
     }
     let value = typed(b"1".to_vec(), Some("a/b"))?;
-    bed.apply(vec![Item { mutation: Mutation::Put { value, ttl: None }, ..put("kept", "") }])
+    harness
+        .apply(vec![Item { mutation: Mutation::Put { value, ttl: None }, ..put("kept", "") }])
         .await?;
-    if let Some(bed) = bed.reopen_if_kept().await? {
-        let kept = bed.get("kept").await?.and_then(|entry| entry.media_type);
+    if let Some(harness) = harness.reopen_if_persistent().await? {
+        let kept = harness.get("kept").await?.and_then(|entry| entry.media_type);
         ensure_eq!(kept.as_ref().map(MediaType::as_str), Some("a/b"), "after a reopening");
     }
     Ok(())
 }
 
-async fn a_check_holds_or_stops_its_batch(bed: TestStore) -> Result<(), Stop> {
-    let there = bed.put("there", "1").await?;
+async fn check_passes_or_rejects_its_batch(harness: TestStore) -> Result<(), CaseError> {
+    let existing = harness.put("there", "1").await?;
     let checked = ItemOutcome { kind: Kind::Checked, header: None };
-    let holds =
-        [at(there.revision, check("there")), if_present(check("there")), if_absent(check("none"))];
-    for (number, item) in holds.into_iter().enumerate() {
+    let passing_checks = [
+        at(existing.revision, check("there")),
+        if_present(check("there")),
+        if_absent(check("none")),
+    ];
+    for (number, item) in passing_checks.into_iter().enumerate() {
         let name = format!("new-{number}");
         ensure_eq!(
-            applied(bed.write(vec![item.clone(), put(&name, "1")]).await?)?.items[0],
+            applied(harness.write(vec![item.clone(), put(&name, "1")]).await?)?.items[0],
             checked,
             "check {number}"
         );
-        ensure_eq!(bed.write(vec![item]).await?, Outcome::Unchanged, "check {number} alone");
-        ensure!(bed.get(&name).await?.is_some(), "what stands beside check {number} is stored");
+        ensure_eq!(harness.write(vec![item]).await?, Outcome::Unchanged, "check {number} alone");
+        ensure!(harness.get(&name).await?.is_some(), "what stands beside check {number} is stored");
     }
-    let before = bed.contents().await?;
+    let before = harness.contents().await?;
     for (number, item) in
         [if_absent(check("there")), if_present(check("none"))].into_iter().enumerate()
     {
-        let failed = refused(bed.write(vec![put("beside", "1"), item]).await?)?;
+        let failed = failed_conditions(harness.write(vec![put("beside", "1"), item]).await?)?;
         ensure_eq!(
             failed.first().map(|failed| failed.index),
             Some(1),
             "the check that failed, {number}"
         );
     }
-    ensure_eq!(bed.contents().await?, before, "the contents after failed checks");
+    ensure_eq!(harness.contents().await?, before, "the contents after failed checks");
     Ok(())
 }
 
-async fn a_check_changes_nothing_of_its_key(bed: TestStore) -> Result<(), Stop> {
+async fn check_does_not_modify_its_key(harness: TestStore) -> Result<(), CaseError> {
     let typed = Mutation::Put {
         value: typed(pattern(9_000), Some("a/b"))?,
         ttl: kvstore_types::Ttl::from_seconds(1_000).ok(),
     };
-    bed.apply(vec![Item { mutation: typed, ..put("key", "") }]).await?;
-    let before = bed.get("key").await?;
+    harness.apply(vec![Item { mutation: typed, ..put("key", "") }]).await?;
+    let before = harness.get("key").await?;
     for round in 0..5 {
-        bed.apply(vec![if_present(check("key")), put("other", round.to_string())]).await?;
-        ensure_eq!(bed.get("key").await?, before, "the key after check {round}");
+        harness.apply(vec![if_present(check("key")), put("other", round.to_string())]).await?;
+        ensure_eq!(harness.get("key").await?, before, "the key after check {round}");
         ensure_eq!(
-            bed.get_many(&["key"]).await?,
+            harness.get_many(&["key"]).await?,
             vec![before.clone()],
             "a read of many after check {round}"
         );
     }
     // In a group with other writes of the same key it is what they leave.
-    bed.race(8, |bed, task| async move {
-        let items = if task % 2 == 0 {
-            vec![if_present(check("key")), put(&format!("by-{task}"), "1")]
-        } else {
-            vec![put("key", "new")]
-        };
-        bed.apply(items).await
-    })
-    .await?;
+    harness
+        .race(8, |harness, task| async move {
+            let items = if task % 2 == 0 {
+                vec![if_present(check("key")), put(&format!("by-{task}"), "1")]
+            } else {
+                vec![put("key", "new")]
+            };
+            harness.apply(items).await
+        })
+        .await?;
     ensure_eq!(
-        bed.value("key").await?,
+        harness.value("key").await?,
         Some(b"new".to_vec()),
         "the key after a race of checks and writes"
     );
     Ok(())
 }
 
-async fn of_two_batches_that_check_each_others_keys_one_is_applied(
-    bed: TestStore,
-) -> Result<(), Stop> {
-    skewed([&bed, &bed]).await
+async fn checks_prevent_write_skew(harness: TestStore) -> Result<(), CaseError> {
+    check_no_write_skew([&harness, &harness]).await
 }
 
-async fn on_two_nodes_a_check_holds_at_the_commit(bed: TestStore) -> Result<(), Stop> {
-    let other = bed.second().await?;
-    skewed([&bed, &other]).await
+async fn checks_prevent_write_skew_across_two_nodes(harness: TestStore) -> Result<(), CaseError> {
+    let other = harness.second_node().await?;
+    check_no_write_skew([&harness, &other]).await
 }
 
 /// Write skew: each batch changes the key that the other one checks.
-async fn skewed(nodes: [&TestStore; 2]) -> Result<(), Stop> {
+async fn check_no_write_skew(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
     for round in 0..50 {
         let keys = [format!("x{round}"), format!("y{round}")];
         let done = nodes[0].apply(vec![put(&keys[0], "0"), put(&keys[1], "0")]).await?;
@@ -181,7 +187,7 @@ async fn skewed(nodes: [&TestStore; 2]) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn an_update_leaves_the_expiry(bed: TestStore) -> Result<(), Stop> {
+async fn update_preserves_the_expiry(harness: TestStore) -> Result<(), CaseError> {
     let update = |key: &str| Item {
         mutation: Mutation::Update { value: "2".into() },
         condition: Some(Condition::Present),
@@ -190,9 +196,9 @@ async fn an_update_leaves_the_expiry(bed: TestStore) -> Result<(), Stop> {
     for (name, item) in
         [("expiring", put_ttl("expiring", "1", 100)), ("lasting", put("lasting", "1"))]
     {
-        let before = bed.apply(vec![item]).await?.items[0].header;
-        bed.advance(10);
-        let after = applied(bed.write_once(vec![update(name)], name).await?)?;
+        let before = harness.apply(vec![item]).await?.items[0].header;
+        harness.advance(10);
+        let after = applied(harness.write_once(vec![update(name)], name).await?)?;
         let expiry =
             |header: Option<kvstore_types::Header>| header.and_then(|header| header.expires_at);
         ensure_eq!(
@@ -200,12 +206,9 @@ async fn an_update_leaves_the_expiry(bed: TestStore) -> Result<(), Stop> {
             expiry(before),
             "the expiry of the {name} key after an update"
         );
-        ensure_eq!(bed.header(name).await?, after.items[0].header, "what is stored");
-        let repeat = applied(bed.write_once(vec![update(name)], name).await?)?;
-        ensure!(
-            repeat.replayed && repeat.items == after.items,
-            "the repeat of an update: {repeat:?}"
-        );
+        ensure_eq!(harness.header(name).await?, after.items[0].header, "what is stored");
+        let retry = applied(harness.write_once(vec![update(name)], name).await?)?;
+        ensure!(retry.replayed && retry.items == after.items, "the repeat of an update: {retry:?}");
     }
     Ok(())
 }

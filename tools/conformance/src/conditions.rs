@@ -3,36 +3,42 @@
 use kvstore_types::{FailedCondition, Item, Kind, Outcome, Revision};
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, at, delete, if_absent, if_present, put, refused},
+    test_store::{TestStore, at, delete, failed_conditions, if_absent, if_present, put},
 };
 
 cases! {
-    each_condition_holds_when_it_should: ["C10", "C11"],
-    every_failed_item_is_named: ["C11"],
-    a_condition_sees_writes_of_the_same_instant: ["C2", "C10"],
-    a_revision_is_a_safe_lock_where_a_version_is_not: ["C10", "C13"],
+    each_condition_passes_and_fails_as_specified: ["C10", "C11"],
+    every_failed_item_is_reported: ["C11"],
+    condition_sees_concurrent_writes_with_a_frozen_clock: ["C2", "C10"],
+    revision_detects_a_recreated_key_but_version_does_not: ["C10", "C13"],
 }
 
-async fn each_condition_holds_when_it_should(bed: TestStore) -> Result<(), Stop> {
-    let old = bed.put("there", "1").await?.revision;
-    let now = bed.put("there", "2").await?.revision;
+async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Result<(), CaseError> {
+    let old = harness.put("there", "1").await?.revision;
+    let current_revision = harness.put("there", "2").await?.revision;
     type Conditional = fn(Revision, Revision, Item) -> Item;
     let table: [(&str, Conditional, bool, bool); 5] = [
         ("absent", |_, _, item| if_absent(item), false, true),
         ("present", |_, _, item| if_present(item), true, false),
-        ("the revision", |_, now, item| at(now, item), true, false),
+        ("the revision", |_, current_revision, item| at(current_revision, item), true, false),
         ("an older revision", |old, _, item| at(old, item), false, false),
-        ("a later revision", |_, now, item| at(Revision(now.0 + 1_000_000), item), false, false),
+        (
+            "a later revision",
+            |_, current_revision, item| at(Revision(current_revision.0 + 1_000_000), item),
+            false,
+            false,
+        ),
     ];
-    let (mut old, mut now) = (old, now);
-    for (name, condition, holds_there, holds_none) in table {
+    let (mut old, mut current_revision) = (old, current_revision);
+    for (name, condition, passes_if_present, passes_if_missing) in table {
         for deletes in [false, true] {
             let write = |key: &str| if deletes { delete(key) } else { put(key, "3") };
-            let before = bed.get("there").await?;
-            let outcome = bed.write(vec![condition(old, now, write("there"))]).await?;
-            if holds_there {
+            let before = harness.get("there").await?;
+            let outcome =
+                harness.write(vec![condition(old, current_revision, write("there"))]).await?;
+            if passes_if_present {
                 let done = super::test_store::applied(outcome)?;
                 let kind = if deletes { Kind::Deleted } else { Kind::Updated };
                 ensure_eq!(
@@ -40,22 +46,25 @@ async fn each_condition_holds_when_it_should(bed: TestStore) -> Result<(), Stop>
                     Some(kind),
                     "{name} of a key that is there"
                 );
-                (old, now) =
-                    (bed.put("there", "1").await?.revision, bed.put("there", "2").await?.revision);
+                (old, current_revision) = (
+                    harness.put("there", "1").await?.revision,
+                    harness.put("there", "2").await?.revision,
+                );
             } else {
                 let current = before.as_ref().map(|entry| entry.header);
                 ensure_eq!(
-                    refused(outcome)?,
+                    failed_conditions(outcome)?,
                     vec![FailedCondition { index: 0, current }],
                     "{name} of a key that is there"
                 );
-                ensure_eq!(bed.get("there").await?, before, "the key after {name} failed");
+                ensure_eq!(harness.get("there").await?, before, "the key after {name} failed");
             }
-            let outcome = bed.write(vec![condition(old, now, write("none"))]).await?;
-            match (holds_none, deletes) {
+            let outcome =
+                harness.write(vec![condition(old, current_revision, write("none"))]).await?;
+            match (passes_if_missing, deletes) {
                 (false, _) => {
                     ensure_eq!(
-                        refused(outcome)?,
+                        failed_conditions(outcome)?,
                         vec![FailedCondition { index: 0, current: None }],
                         "{name} of an absent key"
                     );
@@ -69,18 +78,18 @@ async fn each_condition_holds_when_it_should(bed: TestStore) -> Result<(), Stop>
                         Kind::Created,
                         "{name} on the put of an absent key"
                     );
-                    bed.delete("none").await?;
+                    harness.delete("none").await?;
                 }
             }
-            ensure_eq!(bed.get("none").await?, None, "the absent key after {name}");
+            ensure_eq!(harness.get("none").await?, None, "the absent key after {name}");
         }
     }
     Ok(())
 }
 
-async fn every_failed_item_is_named(bed: TestStore) -> Result<(), Stop> {
-    let (a, c) = (bed.put("a", "1").await?, bed.put("c", "1").await?);
-    let before = bed.contents().await?;
+async fn every_failed_item_is_reported(harness: TestStore) -> Result<(), CaseError> {
+    let (a, c) = (harness.put("a", "1").await?, harness.put("c", "1").await?);
+    let before = harness.contents().await?;
     let items = vec![
         if_absent(put("a", "2")),
         if_absent(put("b", "2")),
@@ -92,26 +101,28 @@ async fn every_failed_item_is_named(bed: TestStore) -> Result<(), Stop> {
     let expected = [(0, Some(a)), (2, Some(c)), (3, None), (5, None)]
         .map(|(index, current)| FailedCondition { index, current });
     ensure_eq!(
-        refused(bed.write(items).await?)?,
+        failed_conditions(harness.write(items).await?)?,
         expected.to_vec(),
         "the failed items, with the entries as they are"
     );
-    ensure_eq!(bed.contents().await?, before, "the contents after the failed batch");
+    ensure_eq!(harness.contents().await?, before, "the contents after the failed batch");
     Ok(())
 }
 
-async fn a_condition_sees_writes_of_the_same_instant(bed: TestStore) -> Result<(), Stop> {
+async fn condition_sees_concurrent_writes_with_a_frozen_clock(
+    harness: TestStore,
+) -> Result<(), CaseError> {
     // The clock stands, and every batch depends on the one before it. Sent at once, they may be committed as one group.
     for round in 0..20 {
         let key = format!("chain-{round}");
-        let outcomes = bed
-            .race(8, |bed, task| {
+        let outcomes = harness
+            .race(8, |harness, task| {
                 let item = if task % 2 == 0 {
                     if_absent(put(&key, task.to_string()))
                 } else {
                     if_present(delete(&key))
                 };
-                async move { bed.write(vec![item]).await }
+                async move { harness.write(vec![item]).await }
             })
             .await?;
         let created = outcomes
@@ -125,21 +136,23 @@ async fn a_condition_sees_writes_of_the_same_instant(bed: TestStore) -> Result<(
             .step_by(2)
             .filter(|outcome| matches!(outcome, Outcome::Applied(_)))
             .count();
-        let there = usize::from(bed.get(&key).await?.is_some());
+        let existing = usize::from(harness.get(&key).await?.is_some());
         ensure!(created >= 1, "the first of the creators is applied: {outcomes:?}");
         ensure_eq!(
             created,
-            deleted + there,
+            deleted + existing,
             "each creation follows the start or a deletion: {outcomes:?}"
         );
     }
     Ok(())
 }
 
-async fn a_revision_is_a_safe_lock_where_a_version_is_not(bed: TestStore) -> Result<(), Stop> {
-    let first = bed.put("lock", "mine").await?;
-    bed.delete("lock").await?;
-    let second = bed.put("lock", "theirs").await?;
+async fn revision_detects_a_recreated_key_but_version_does_not(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let first = harness.put("lock", "mine").await?;
+    harness.delete("lock").await?;
+    let second = harness.put("lock", "theirs").await?;
     ensure_eq!(second.version, first.version, "the version of the key created anew");
     ensure!(
         second.revision > first.revision,
@@ -148,14 +161,14 @@ async fn a_revision_is_a_safe_lock_where_a_version_is_not(bed: TestStore) -> Res
         first.revision
     );
     for item in [put("lock", "mine again"), delete("lock")] {
-        let failed = refused(bed.write(vec![at(first.revision, item)]).await?)?;
+        let failed = failed_conditions(harness.write(vec![at(first.revision, item)]).await?)?;
         ensure_eq!(
             failed,
             vec![FailedCondition { index: 0, current: Some(second) }],
             "a write under the first revision"
         );
     }
-    ensure_eq!(bed.value("lock").await?, Some(b"theirs".to_vec()), "the value");
-    super::test_store::applied(bed.write(vec![at(second.revision, delete("lock"))]).await?)?;
+    ensure_eq!(harness.value("lock").await?, Some(b"theirs".to_vec()), "the value");
+    super::test_store::applied(harness.write(vec![at(second.revision, delete("lock"))]).await?)?;
     Ok(())
 }

@@ -6,11 +6,11 @@ use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::MemoryPlan;
 
 /// Returns a test configuration that uses little memory and requires no free disk space.
-pub fn config(dir: &Path, reclaim_every: Option<Duration>) -> EmbeddedConfig {
+pub fn config(dir: &Path, reclaim_interval: Option<Duration>) -> EmbeddedConfig {
     EmbeddedConfig {
         memory: MemoryPlan::from_mb(64),
-        free_space_floor_bytes: 0,
-        reclaim_every,
+        min_free_space_bytes: 0,
+        reclaim_interval,
         ..EmbeddedConfig::new(dir)
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! An engine brings an [`EngineFixture`]; [`run_all`] gives a fresh one to each case. Cases block, as engines do.
 
-mod bed;
 mod checkpoints;
 mod grouping;
+mod harness;
 mod reclaiming;
 
 use std::{
@@ -12,9 +12,9 @@ use std::{
     time::Duration,
 };
 
-use self::bed::EngineBed;
-pub use self::bed::{EngineCase, EngineFixture};
-use super::{Report, Ruling, Verdict, runner::CASE_SECONDS_MAX};
+use self::harness::EngineHarness;
+pub use self::harness::{EngineCase, EngineFixture};
+use super::{CaseResult, CaseVerdict, ConformanceReport, runner::CASE_SECONDS_MAX};
 
 /// Makes a fresh fixture for a case.
 pub type EngineFactory<'a> = &'a dyn Fn() -> Arc<dyn EngineFixture>;
@@ -27,30 +27,31 @@ pub fn cases() -> Vec<EngineCase> {
 
 /// Runs every case, each in a thread of its own with a deadline. A panic or a hang is that case's failure.
 #[must_use]
-pub fn run_all(factory: EngineFactory<'_>) -> Report {
+pub fn run_all(factory: EngineFactory<'_>) -> ConformanceReport {
     let rulings = cases()
         .iter()
-        .map(|case| Ruling {
+        .map(|case| CaseResult {
             name: case.name,
             clauses: case.clauses,
-            verdict: ruled(case, factory()),
+            verdict: run_case(case, factory()),
         })
         .collect();
-    Report { backend: format!("{} (engine)", factory().name()), rulings }
+    ConformanceReport { backend: format!("{} (engine)", factory().name()), results: rulings }
 }
 
-fn ruled(case: &EngineCase, fixture: Arc<dyn EngineFixture>) -> Verdict {
-    let (answer, wait) = mpsc::channel();
+fn run_case(case: &EngineCase, fixture: Arc<dyn EngineFixture>) -> CaseVerdict {
+    let (sender, receiver) = mpsc::channel();
     let run = case.run;
-    let thread = std::thread::spawn(move || answer.send(EngineBed::on(fixture).and_then(run)));
-    match wait.recv_timeout(Duration::from_secs(CASE_SECONDS_MAX)) {
+    let thread =
+        std::thread::spawn(move || sender.send(EngineHarness::open(fixture).and_then(run)));
+    match receiver.recv_timeout(Duration::from_secs(CASE_SECONDS_MAX)) {
         Ok(result) => result.into(),
         Err(mpsc::RecvTimeoutError::Timeout) => {
-            Verdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
+            CaseVerdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
         }
         Err(mpsc::RecvTimeoutError::Disconnected) => {
             let panic = thread.join().err().and_then(|panic| panic.downcast::<String>().ok());
-            Verdict::Failed(format!(
+            CaseVerdict::Failed(format!(
                 "the case panicked: {}",
                 panic.map_or_else(String::new, |message| *message)
             ))

@@ -3,36 +3,38 @@
 use kvstore_types::{Kind, Outcome, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, applied, delete, if_absent, if_present, put, put_ttl, refused},
+    test_store::{
+        TestStore, applied, delete, failed_conditions, if_absent, if_present, put, put_ttl,
+    },
 };
 
 cases! {
-    a_repeat_gets_the_first_answer: ["C19"],
-    a_repeat_does_not_evaluate_its_conditions_again: ["C19"],
-    a_repeat_after_an_expiry_gets_the_first_answer: ["C19", "C17"],
-    other_mutations_under_a_key_are_a_mismatch: ["C20"],
+    retry_gets_the_original_outcome: ["C19"],
+    retry_does_not_reevaluate_conditions: ["C19"],
+    retry_after_key_expiry_gets_the_original_outcome: ["C19", "C17"],
+    different_request_with_the_same_idempotency_key_is_a_mismatch: ["C20"],
     failures_are_not_remembered: ["C20"],
-    a_batch_that_changed_nothing_is_remembered: ["C15", "C20"],
-    of_racing_repeats_one_is_applied: ["C19", "C21"],
-    of_racing_mismatches_one_side_is_applied: ["C20", "C21"],
-    records_survive_a_reopening: ["C21", "C22"],
-    records_end_after_a_day: ["C21"],
-    a_replay_does_not_prolong_its_record: ["C21"],
+    noop_batch_is_remembered: ["C15", "C20"],
+    concurrent_retries_are_applied_once: ["C19", "C21"],
+    only_one_of_two_mismatching_concurrent_requests_is_applied: ["C20", "C21"],
+    idempotency_records_survive_reopening: ["C21", "C22"],
+    idempotency_records_expire_after_a_day: ["C21"],
+    replay_does_not_extend_the_idempotency_record: ["C21"],
 }
 
 /// The outcome of a repeat: the first answer, marked as a repeat.
-fn replay_of(first: &Outcome) -> Result<Outcome, Stop> {
+fn replay_of(first: &Outcome) -> Result<Outcome, CaseError> {
     let mut done = applied(first.clone())?;
     ensure!(!done.replayed, "the first answer is no repeat");
     done.replayed = true;
     Ok(Outcome::Applied(done))
 }
 
-async fn a_repeat_gets_the_first_answer(bed: TestStore) -> Result<(), Stop> {
-    bed.put("b", "0").await?;
-    bed.put("c", "0").await?;
+async fn retry_gets_the_original_outcome(harness: TestStore) -> Result<(), CaseError> {
+    harness.put("b", "0").await?;
+    harness.put("c", "0").await?;
     let requests = [
         ("put", vec![put("a", "1")]),
         ("update", vec![put("a", "2")]),
@@ -49,70 +51,78 @@ async fn a_repeat_gets_the_first_answer(bed: TestStore) -> Result<(), Stop> {
         ),
         ("delete", vec![delete("a")]),
     ];
-    let mut firsts = Vec::new();
+    let mut originals = Vec::new();
     for (key, items) in &requests {
-        firsts.push(bed.write_once(items.clone(), key).await?);
+        originals.push(harness.write_once(items.clone(), key).await?);
     }
-    bed.put("n", "later").await?;
-    bed.put("a", "later").await?;
-    let before = bed.contents().await?;
+    harness.put("n", "later").await?;
+    harness.put("a", "later").await?;
+    let before = harness.contents().await?;
     for round in 0..2 {
-        for ((key, items), first) in requests.iter().zip(&firsts) {
+        for ((key, items), first) in requests.iter().zip(&originals) {
             ensure_eq!(
-                bed.write_once(items.clone(), key).await?,
+                harness.write_once(items.clone(), key).await?,
                 replay_of(first)?,
                 "repeat {round} of {key}"
             );
         }
-        ensure_eq!(bed.contents().await?, before, "the contents after round {round} of repeats");
-        bed.advance(5);
+        ensure_eq!(
+            harness.contents().await?,
+            before,
+            "the contents after round {round} of repeats"
+        );
+        harness.advance(5);
     }
     Ok(())
 }
 
-async fn a_repeat_does_not_evaluate_its_conditions_again(bed: TestStore) -> Result<(), Stop> {
+async fn retry_does_not_reevaluate_conditions(harness: TestStore) -> Result<(), CaseError> {
     let create = vec![if_absent(put("a", "1"))];
-    let first = bed.write_once(create.clone(), "create").await?;
+    let first = harness.write_once(create.clone(), "create").await?;
     ensure_eq!(
-        bed.write_once(create.clone(), "create").await?,
+        harness.write_once(create.clone(), "create").await?,
         replay_of(&first)?,
         "a repeat whose condition no longer holds"
     );
     let remove = vec![if_present(delete("a"))];
-    let removed = bed.write_once(remove.clone(), "remove").await?;
+    let removed = harness.write_once(remove.clone(), "remove").await?;
     ensure_eq!(
-        bed.write_once(remove, "remove").await?,
+        harness.write_once(remove, "remove").await?,
         replay_of(&removed)?,
         "a repeat of a conditional delete"
     );
     ensure_eq!(
-        bed.write_once(create, "create").await?,
+        harness.write_once(create, "create").await?,
         replay_of(&first)?,
         "a repeat whose condition would hold again"
     );
-    ensure_eq!(bed.get("a").await?, None, "the key stays deleted");
+    ensure_eq!(harness.get("a").await?, None, "the key stays deleted");
     Ok(())
 }
 
-async fn a_repeat_after_an_expiry_gets_the_first_answer(bed: TestStore) -> Result<(), Stop> {
+async fn retry_after_key_expiry_gets_the_original_outcome(
+    harness: TestStore,
+) -> Result<(), CaseError> {
     let items = vec![put_ttl("key", "1", 10)];
-    let first = bed.write_once(items.clone(), "once").await?;
-    bed.advance(20);
+    let first = harness.write_once(items.clone(), "once").await?;
+    harness.advance(20);
     for round in 0..50 {
-        bed.advance(1);
+        harness.advance(1);
         ensure_eq!(
-            bed.write_once(items.clone(), "once").await?,
+            harness.write_once(items.clone(), "once").await?,
             replay_of(&first)?,
             "repeat {round}, long after the expiry"
         );
-        ensure_eq!(bed.get("key").await?, None, "the key stays expired");
+        ensure_eq!(harness.get("key").await?, None, "the key stays expired");
     }
     Ok(())
 }
 
-async fn other_mutations_under_a_key_are_a_mismatch(bed: TestStore) -> Result<(), Stop> {
-    let first = bed.write_once(vec![put_ttl("key", "1", 60)], "once").await?;
-    let before = bed.contents().await?;
+async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let first = harness.write_once(vec![put_ttl("key", "1", 60)], "once").await?;
+    let before = harness.contents().await?;
     let others = [
         ("value", vec![put_ttl("key", "2", 60)]),
         ("key", vec![put_ttl("kez", "1", 60)]),
@@ -124,20 +134,24 @@ async fn other_mutations_under_a_key_are_a_mismatch(bed: TestStore) -> Result<()
         ("an empty value", vec![put_ttl("key", "", 60)]),
         ("where key and value part", vec![put_ttl("ke", "y1", 60)]),
     ];
-    for (differs, items) in others {
+    for (difference, items) in others {
         ensure_eq!(
-            bed.write_once(items, "once").await?,
+            harness.write_once(items, "once").await?,
             Outcome::IdempotencyMismatch,
-            "another request by its {differs}"
+            "another request by its {difference}"
         );
-        ensure_eq!(bed.contents().await?, before, "the contents after a mismatch by its {differs}");
+        ensure_eq!(
+            harness.contents().await?,
+            before,
+            "the contents after a mismatch by its {difference}"
+        );
     }
     ensure_eq!(
-        bed.write_once(vec![put_ttl("key", "1", 60)], "once").await?,
+        harness.write_once(vec![put_ttl("key", "1", 60)], "once").await?,
         replay_of(&first)?,
         "the first request again"
     );
-    let done = applied(bed.write_once(vec![put_ttl("key", "1", 60)], "twice").await?)?;
+    let done = applied(harness.write_once(vec![put_ttl("key", "1", 60)], "twice").await?)?;
     ensure!(
         !done.replayed && done.items[0].kind == Kind::Updated,
         "the same request under another key is a new one: {done:?}"
@@ -145,61 +159,61 @@ async fn other_mutations_under_a_key_are_a_mismatch(bed: TestStore) -> Result<()
     Ok(())
 }
 
-async fn failures_are_not_remembered(bed: TestStore) -> Result<(), Stop> {
+async fn failures_are_not_remembered(harness: TestStore) -> Result<(), CaseError> {
     let update = vec![if_present(put("key", "1"))];
-    refused(bed.write_once(update.clone(), "update").await?)?;
-    bed.put("key", "0").await?;
-    let done = applied(bed.write_once(update, "update").await?)?;
+    failed_conditions(harness.write_once(update.clone(), "update").await?)?;
+    harness.put("key", "0").await?;
+    let done = applied(harness.write_once(update, "update").await?)?;
     ensure!(!done.replayed, "a request that failed before is evaluated anew");
     Ok(())
 }
 
 /// A repeated delete that had found nothing deleted what somebody had stored since.
-async fn a_batch_that_changed_nothing_is_remembered(bed: TestStore) -> Result<(), Stop> {
+async fn noop_batch_is_remembered(harness: TestStore) -> Result<(), CaseError> {
     let items = vec![delete("key"), delete("none")];
-    let first = bed.write_once(items.clone(), "delete").await?;
+    let first = harness.write_once(items.clone(), "delete").await?;
     ensure!(
         applied(first.clone())?.items.iter().all(|item| item.kind == Kind::Missing),
         "deletes of absent keys: {first:?}"
     );
-    let stored = bed.put("key", "1").await?;
+    let stored = harness.put("key", "1").await?;
     ensure_eq!(
-        bed.write_once(items, "delete").await?,
+        harness.write_once(items, "delete").await?,
         replay_of(&first)?,
         "a repeat after somebody stored the key"
     );
-    ensure_eq!(bed.header("key").await?, Some(stored), "the key stays");
+    ensure_eq!(harness.header("key").await?, Some(stored), "the key stays");
     ensure_eq!(
-        bed.write_once(vec![put("key", "x")], "delete").await?,
+        harness.write_once(vec![put("key", "x")], "delete").await?,
         Outcome::IdempotencyMismatch,
         "another request under its key"
     );
     Ok(())
 }
 
-async fn of_racing_repeats_one_is_applied(bed: TestStore) -> Result<(), Stop> {
+async fn concurrent_retries_are_applied_once(harness: TestStore) -> Result<(), CaseError> {
     for round in 0..20 {
         let idempotency = format!("once-{round}");
-        let outcomes = bed
-            .race(16, |bed, _| {
+        let outcomes = harness
+            .race(16, |harness, _| {
                 let idempotency = idempotency.clone();
                 async move {
-                    bed.write_once(vec![put("key", "x"), put("other", "y")], &idempotency).await
+                    harness.write_once(vec![put("key", "x"), put("other", "y")], &idempotency).await
                 }
             })
             .await?;
-        let answers = outcomes.into_iter().map(applied).collect::<Result<Vec<_>, _>>()?;
-        let firsts: Vec<_> = answers.iter().filter(|done| !done.replayed).collect();
-        ensure_eq!(firsts.len(), 1, "first answers among racing repeats");
-        for done in &answers {
+        let results = outcomes.into_iter().map(applied).collect::<Result<Vec<_>, _>>()?;
+        let originals: Vec<_> = results.iter().filter(|done| !done.replayed).collect();
+        ensure_eq!(originals.len(), 1, "first answers among racing repeats");
+        for done in &results {
             ensure_eq!(
                 (&done.items, done.revision, done.stamp),
-                (&firsts[0].items, firsts[0].revision, firsts[0].stamp),
+                (&originals[0].items, originals[0].revision, originals[0].stamp),
                 "a repeat"
             );
         }
         ensure_eq!(
-            bed.header("key").await?.map(|header| header.version),
+            harness.header("key").await?.map(|header| header.version),
             Some(round + 1),
             "updates after round {round}"
         );
@@ -207,20 +221,23 @@ async fn of_racing_repeats_one_is_applied(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn of_racing_mismatches_one_side_is_applied(bed: TestStore) -> Result<(), Stop> {
+async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
+    harness: TestStore,
+) -> Result<(), CaseError> {
     for round in 0..20 {
         let idempotency = format!("once-{round}");
-        let outcomes = bed
-            .race(16, |bed, task| {
+        let outcomes = harness
+            .race(16, |harness, task| {
                 let idempotency = idempotency.clone();
                 async move {
-                    bed.write_once(vec![put("key", format!("side {}", task % 2))], &idempotency)
+                    harness
+                        .write_once(vec![put("key", format!("side {}", task % 2))], &idempotency)
                         .await
                 }
             })
             .await?;
-        let Some(value) = bed.value("key").await? else {
-            return Err(Stop::Failed("no side was applied".into()));
+        let Some(value) = harness.value("key").await? else {
+            return Err(CaseError::Failed("no side was applied".into()));
         };
         let winner = usize::from(value == b"side 1");
         for (task, outcome) in outcomes.iter().enumerate() {
@@ -232,7 +249,7 @@ async fn of_racing_mismatches_one_side_is_applied(bed: TestStore) -> Result<(), 
             ensure!(agrees, "task {task} got {outcome:?} while side {winner} won");
         }
         ensure_eq!(
-            bed.header("key").await?.map(|header| header.version),
+            harness.header("key").await?.map(|header| header.version),
             Some(round + 1),
             "updates after round {round}"
         );
@@ -240,77 +257,83 @@ async fn of_racing_mismatches_one_side_is_applied(bed: TestStore) -> Result<(), 
     Ok(())
 }
 
-async fn records_survive_a_reopening(bed: TestStore) -> Result<(), Stop> {
+async fn idempotency_records_survive_reopening(harness: TestStore) -> Result<(), CaseError> {
     let items = vec![put("key", "1"), put_ttl("large", vec![1; 5000], 60), delete("none")];
-    let first = bed.write_once(items.clone(), "once").await?;
-    let before = bed.contents().await?;
-    let mut bed = bed;
+    let first = harness.write_once(items.clone(), "once").await?;
+    let before = harness.contents().await?;
+    let mut harness = harness;
     for round in 0..2 {
-        bed = bed.reopen().await?;
+        harness = harness.reopen().await?;
         ensure_eq!(
-            bed.write_once(items.clone(), "once").await?,
+            harness.write_once(items.clone(), "once").await?,
             replay_of(&first)?,
             "a repeat after reopening {round}"
         );
         ensure_eq!(
-            bed.write_once(vec![delete("key")], "once").await?,
+            harness.write_once(vec![delete("key")], "once").await?,
             Outcome::IdempotencyMismatch,
             "another request"
         );
-        ensure_eq!(bed.contents().await?, before, "the contents after reopening {round}");
+        ensure_eq!(harness.contents().await?, before, "the contents after reopening {round}");
     }
     Ok(())
 }
 
 /// Moves the clock to where store time is this many microseconds before the end of a record.
-fn approach_end(bed: &TestStore, first: &Outcome, micros: i64) -> Result<(), Stop> {
+fn set_clock_before_record_expiry(
+    harness: &TestStore,
+    first: &Outcome,
+    micros: i64,
+) -> Result<(), CaseError> {
     let end = applied(first.clone())?.stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
-    bed.set_clock(kvstore_types::Timestamp::from_micros(end.as_micros() - micros));
+    harness.set_clock(kvstore_types::Timestamp::from_micros(end.as_micros() - micros));
     Ok(())
 }
 
-async fn records_end_after_a_day(bed: TestStore) -> Result<(), Stop> {
-    let first = bed.write_once(vec![put("key", "1")], "once").await?;
-    approach_end(&bed, &first, 1)?;
+async fn idempotency_records_expire_after_a_day(harness: TestStore) -> Result<(), CaseError> {
+    let first = harness.write_once(vec![put("key", "1")], "once").await?;
+    set_clock_before_record_expiry(&harness, &first, 1)?;
     ensure_eq!(
-        bed.write_once(vec![put("key", "1")], "once").await?,
+        harness.write_once(vec![put("key", "1")], "once").await?,
         replay_of(&first)?,
         "a repeat at the last moment"
     );
-    approach_end(&bed, &first, 0)?;
-    let second = bed.write_once(vec![put("key", "1")], "once").await?;
+    set_clock_before_record_expiry(&harness, &first, 0)?;
+    let second = harness.write_once(vec![put("key", "1")], "once").await?;
     let done = applied(second.clone())?;
     ensure!(
         !done.replayed && done.items[0].kind == Kind::Updated,
         "a repeat a day later is a new request: {done:?}"
     );
     // The new record counts from its own stamp, whatever becomes of the old one.
-    bed.advance(IDEMPOTENCY_KEPT_SECONDS / 2);
+    harness.advance(IDEMPOTENCY_KEPT_SECONDS / 2);
     ensure_eq!(
-        bed.write_once(vec![put("key", "1")], "once").await?,
+        harness.write_once(vec![put("key", "1")], "once").await?,
         replay_of(&second)?,
         "a repeat of the new request"
     );
-    approach_end(&bed, &second, 0)?;
-    let done = applied(bed.write_once(vec![put("key", "other")], "once").await?)?;
+    set_clock_before_record_expiry(&harness, &second, 0)?;
+    let done = applied(harness.write_once(vec![put("key", "other")], "once").await?)?;
     ensure!(!done.replayed, "the key is free for another request");
     Ok(())
 }
 
-async fn a_replay_does_not_prolong_its_record(bed: TestStore) -> Result<(), Stop> {
-    let first = bed.write_once(vec![put("key", "1")], "once").await?;
+async fn replay_does_not_extend_the_idempotency_record(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let first = harness.write_once(vec![put("key", "1")], "once").await?;
     for hour in 1..24 {
-        bed.advance(3600);
-        bed.put("other", format!("{hour}")).await?;
+        harness.advance(3600);
+        harness.put("other", format!("{hour}")).await?;
         ensure_eq!(
-            bed.write_once(vec![put("key", "1")], "once").await?,
+            harness.write_once(vec![put("key", "1")], "once").await?,
             replay_of(&first)?,
             "a repeat after {hour} hours"
         );
     }
-    approach_end(&bed, &first, 0)?;
+    set_clock_before_record_expiry(&harness, &first, 0)?;
     ensure!(
-        !applied(bed.write_once(vec![put("key", "1")], "once").await?)?.replayed,
+        !applied(harness.write_once(vec![put("key", "1")], "once").await?)?.replayed,
         "the record ended a day after the first request"
     );
     Ok(())

@@ -39,10 +39,13 @@ use std::{future::Future, pin::Pin, sync::Arc};
 use async_trait::async_trait;
 
 pub use self::{
-    check::Stop,
+    check::CaseError,
     clauses::CLAUSES,
-    harness::{EAGER, NEED_KEEPING, START, conclude, suite, unproven_of_stores},
-    report::{Report, Ruling, Verdict},
+    harness::{
+        EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, START, assert_passed, run_suite,
+        unproven_store_clauses,
+    },
+    report::{CaseResult, CaseVerdict, ConformanceReport},
     runner::{run_all, run_named},
 };
 use kvstore_storage::{Checkpoint, ManualClock, Store};
@@ -57,26 +60,29 @@ pub trait Fixture: Send + Sync + 'static {
     fn clock(&self) -> &ManualClock;
 
     /// The store, open and empty at the first call; later calls give the same store.
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop>;
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError>;
 
     /// Shuts the store down and opens the same data again. `None` where the backend keeps nothing.
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop>;
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError>;
 
     /// Opens the data as a crash of the process at this moment would leave it: without a shutdown. `None` where that can't be had.
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop>;
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError>;
 
     /// Opens another node on the same data, beside the first. `None` where one node owns its data.
-    async fn second(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn second_node(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 
     /// Ends what a case leaves, its data included. The case's stores have been dropped.
-    async fn close(&self) -> Result<(), Stop> {
+    async fn close(&self) -> Result<(), CaseError> {
         Ok(())
     }
 
     /// Opens a store from the files of a checkpoint, beside the one that it was taken from. `None` where that can't be had.
-    async fn copy(&self, _checkpoint: Checkpoint) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn open_checkpoint(
+        &self,
+        _checkpoint: Checkpoint,
+    ) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 }
@@ -84,7 +90,7 @@ pub trait Fixture: Send + Sync + 'static {
 /// Makes a fresh fixture for a case.
 pub type Factory<'a> = &'a (dyn Fn() -> Arc<dyn Fixture> + Send + Sync);
 
-type Running = Pin<Box<dyn Future<Output = Result<(), Stop>> + Send>>;
+type CaseFuture = Pin<Box<dyn Future<Output = Result<(), CaseError>> + Send>>;
 
 /// A case of the suite.
 #[derive(Clone, Copy)]
@@ -93,7 +99,7 @@ pub struct Case {
     pub name: &'static str,
     /// The clauses that it holds the store to.
     pub clauses: &'static [&'static str],
-    run: fn(test_store::TestStore) -> Running,
+    run: fn(test_store::TestStore) -> CaseFuture,
 }
 
 /// Every case, in the order in which they run.

@@ -5,30 +5,30 @@ use std::collections::BTreeSet;
 use kvstore_types::{Kind, Outcome, Revision};
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{TestStore, applied, at, delete, if_absent, put, put_ttl},
 };
 
 cases! {
-    each_node_reads_what_the_other_wrote: ["C4", "C13"],
-    of_creators_on_two_nodes_one_wins: ["C2", "C10"],
+    each_node_reads_the_other_nodes_writes: ["C4", "C13"],
+    concurrent_creates_on_two_nodes_have_one_winner: ["C2", "C10"],
     counting_on_two_nodes_loses_no_update: ["C2", "C10", "C12", "C13"],
-    deletes_and_creations_on_two_nodes_keep_revisions_growing: ["C12", "C13"],
-    a_repeat_on_the_other_node_gets_the_first_answer: ["C19", "C21"],
-    repeats_that_race_on_two_nodes_are_applied_once: ["C19", "C21"],
-    of_two_nodes_that_each_need_what_the_other_takes_one_is_applied: ["C2", "C10"],
-    a_key_expires_on_both_nodes_at_once: ["C17"],
-    transfers_on_two_nodes_keep_their_sum: ["C1", "C2", "C9"],
+    revisions_increase_across_deletes_and_creates_on_two_nodes: ["C12", "C13"],
+    retry_on_the_other_node_gets_the_original_outcome: ["C19", "C21"],
+    concurrent_retries_on_two_nodes_are_applied_once: ["C19", "C21"],
+    conditions_prevent_write_skew_across_two_nodes: ["C2", "C10"],
+    key_expires_on_both_nodes_at_once: ["C17"],
+    transfers_on_two_nodes_preserve_the_total: ["C1", "C2", "C9"],
 }
 
-async fn both(bed: TestStore) -> Result<[TestStore; 2], Stop> {
-    let other = bed.second().await?;
-    Ok([bed, other])
+async fn two_nodes(harness: TestStore) -> Result<[TestStore; 2], CaseError> {
+    let other = harness.second_node().await?;
+    Ok([harness, other])
 }
 
-async fn each_node_reads_what_the_other_wrote(bed: TestStore) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn each_node_reads_the_other_nodes_writes(harness: TestStore) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     let mut last = Revision(0);
     for round in 0..60_usize {
         let (writer, reader) = (&nodes[round % 2], &nodes[(round + 1) % 2]);
@@ -54,8 +54,10 @@ async fn each_node_reads_what_the_other_wrote(bed: TestStore) -> Result<(), Stop
     Ok(())
 }
 
-async fn of_creators_on_two_nodes_one_wins(bed: TestStore) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn concurrent_creates_on_two_nodes_have_one_winner(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     for round in 0..30 {
         let key = format!("key-{round}");
         let outcomes = nodes[0]
@@ -73,9 +75,9 @@ async fn of_creators_on_two_nodes_one_wins(bed: TestStore) -> Result<(), Stop> {
 }
 
 /// Adds one to a number, if nobody did meanwhile. Says whether it was added.
-async fn count(node: &TestStore) -> Result<bool, Stop> {
+async fn try_increment(node: &TestStore) -> Result<bool, CaseError> {
     let Some(entry) = node.get("count").await? else {
-        return Err(Stop::Failed("the count is gone".into()));
+        return Err(CaseError::Failed("the count is gone".into()));
     };
     let number: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
     let outcome =
@@ -83,16 +85,16 @@ async fn count(node: &TestStore) -> Result<bool, Stop> {
     Ok(matches!(outcome, Outcome::Applied(_)))
 }
 
-async fn counting_on_two_nodes_loses_no_update(bed: TestStore) -> Result<(), Stop> {
-    const EACH: u64 = 25;
-    let nodes = both(bed).await?;
+async fn counting_on_two_nodes_loses_no_update(harness: TestStore) -> Result<(), CaseError> {
+    const INCREMENTS_PER_TASK: u64 = 25;
+    let nodes = two_nodes(harness).await?;
     nodes[0].put("count", "0").await?;
     let counted = nodes[0].race(6, |_, task| {
         let node = nodes[task % 2].clone();
         async move {
             let mut added = 0;
-            while added < EACH {
-                added += u64::from(count(&node).await?);
+            while added < INCREMENTS_PER_TASK {
+                added += u64::from(try_increment(&node).await?);
             }
             Ok(())
         }
@@ -101,22 +103,22 @@ async fn counting_on_two_nodes_loses_no_update(bed: TestStore) -> Result<(), Sto
     for node in &nodes {
         ensure_eq!(
             node.value("count").await?,
-            Some((6 * EACH).to_string().into_bytes()),
+            Some((6 * INCREMENTS_PER_TASK).to_string().into_bytes()),
             "the count"
         );
         ensure_eq!(
             node.header("count").await?.map(|header| header.version),
-            Some(6 * EACH + 1),
+            Some(6 * INCREMENTS_PER_TASK + 1),
             "its version"
         );
     }
     Ok(())
 }
 
-async fn deletes_and_creations_on_two_nodes_keep_revisions_growing(
-    bed: TestStore,
-) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn revisions_increase_across_deletes_and_creates_on_two_nodes(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     let done = nodes[0].race(6, |_, task| {
         let node = nodes[task % 2].clone();
         async move {
@@ -149,8 +151,10 @@ async fn deletes_and_creations_on_two_nodes_keep_revisions_growing(
     Ok(())
 }
 
-async fn a_repeat_on_the_other_node_gets_the_first_answer(bed: TestStore) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn retry_on_the_other_node_gets_the_original_outcome(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     for round in 0..10_usize {
         let (items, once) =
             (vec![put(&format!("key-{round}"), "1"), delete("none")], format!("once-{round}"));
@@ -168,16 +172,18 @@ async fn a_repeat_on_the_other_node_gets_the_first_answer(bed: TestStore) -> Res
     Ok(())
 }
 
-async fn repeats_that_race_on_two_nodes_are_applied_once(bed: TestStore) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn concurrent_retries_on_two_nodes_are_applied_once(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     for round in 0..20_u64 {
         let once = format!("once-{round}");
         let outcomes = nodes[0].race(8, |_, task| {
             let (node, once) = (nodes[task % 2].clone(), once.clone());
             async move { applied(node.write_once(vec![put("key", "x")], &once).await?) }
         });
-        let firsts = outcomes.await?.iter().filter(|done| !done.replayed).count();
-        ensure_eq!(firsts, 1, "first answers in round {round}");
+        let originals = outcomes.await?.iter().filter(|done| !done.replayed).count();
+        ensure_eq!(originals, 1, "first answers in round {round}");
         ensure_eq!(
             nodes[1].header("key").await?.map(|header| header.version),
             Some(round + 1),
@@ -187,10 +193,10 @@ async fn repeats_that_race_on_two_nodes_are_applied_once(bed: TestStore) -> Resu
     Ok(())
 }
 
-async fn of_two_nodes_that_each_need_what_the_other_takes_one_is_applied(
-    bed: TestStore,
-) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn conditions_prevent_write_skew_across_two_nodes(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     for round in 0..60 {
         let (left, right) = (format!("left-{round}"), format!("right-{round}"));
         // Each creates its own key where the other's is absent: were both applied, no order would explain it.
@@ -207,8 +213,8 @@ async fn of_two_nodes_that_each_need_what_the_other_takes_one_is_applied(
     Ok(())
 }
 
-async fn a_key_expires_on_both_nodes_at_once(bed: TestStore) -> Result<(), Stop> {
-    let nodes = both(bed).await?;
+async fn key_expires_on_both_nodes_at_once(harness: TestStore) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
     for round in 0..10_usize {
         nodes[round % 2].apply(vec![put_ttl("key", "1", 5)]).await?;
         ensure!(
@@ -235,7 +241,7 @@ async fn a_key_expires_on_both_nodes_at_once(bed: TestStore) -> Result<(), Stop>
 }
 
 /// Moves one from an account to another, if neither changed meanwhile.
-async fn transfer(node: &TestStore, from: &str, to: &str) -> Result<(), Stop> {
+async fn transfer(node: &TestStore, from: &str, to: &str) -> Result<(), CaseError> {
     let read = node.get_many(&[from, to]).await?;
     let mut items = Vec::new();
     for (entry, change) in read.into_iter().flatten().zip([-1, 1]) {
@@ -248,9 +254,9 @@ async fn transfer(node: &TestStore, from: &str, to: &str) -> Result<(), Stop> {
     node.write(items).await.map(drop)
 }
 
-async fn transfers_on_two_nodes_keep_their_sum(bed: TestStore) -> Result<(), Stop> {
+async fn transfers_on_two_nodes_preserve_the_total(harness: TestStore) -> Result<(), CaseError> {
     const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
-    let nodes = both(bed).await?;
+    let nodes = two_nodes(harness).await?;
     nodes[0].apply(ACCOUNTS.iter().map(|key| put(key, "100")).collect()).await?;
     let done = nodes[0].race(6, |_, task| {
         let node = nodes[task % 2].clone();
@@ -278,5 +284,5 @@ async fn transfers_on_two_nodes_keep_their_sum(bed: TestStore) -> Result<(), Sto
             .parse::<i64>()?;
     }
     ensure_eq!(sum, 400, "the sum of all accounts at the end");
-    nodes[0].shown_with_snapshots()
+    nodes[0].snapshot_verdict()
 }

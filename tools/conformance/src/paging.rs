@@ -11,19 +11,19 @@ use kvstore_types::{
 };
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, keys, pattern, put, put_ttl},
 };
 
 cases! {
-    a_page_ends_at_its_limit: ["C5"],
-    a_full_page_has_a_next_only_where_more_follows: ["C5"],
-    a_page_ends_at_its_bytes: ["C5"],
-    a_page_ends_at_its_scan_budget: ["C5", "C6", "C17"],
-    a_page_is_one_snapshot: ["C5"],
+    page_ends_at_its_entry_limit: ["C5"],
+    full_page_has_a_cursor_only_if_more_entries_follow: ["C5"],
+    page_ends_at_its_byte_limit: ["C5"],
+    page_ends_at_its_scan_budget: ["C5", "C6", "C17"],
+    page_is_a_consistent_snapshot: ["C5"],
     pages_add_up_to_the_range: ["C6"],
-    pages_go_on_after_their_cursor_was_deleted: ["C6"],
+    paging_continues_after_the_cursor_key_is_deleted: ["C6"],
     paging_is_exact_under_writes: ["C5", "C6"],
 }
 
@@ -31,32 +31,32 @@ fn everything() -> RangeQuery {
     RangeQuery::of(KeyRange::all())
 }
 
-async fn put_numbered(bed: &TestStore, count: usize) -> Result<Vec<String>, Stop> {
+async fn put_numbered(harness: &TestStore, count: usize) -> Result<Vec<String>, CaseError> {
     let names: Vec<_> = (0..count).map(|number| format!("key-{number:05}")).collect();
     for part in names.chunks(BATCH_ITEMS_MAX) {
-        bed.apply(part.iter().map(|key| put(key, key.as_bytes())).collect()).await?;
+        harness.apply(part.iter().map(|key| put(key, key.as_bytes())).collect()).await?;
     }
     Ok(names)
 }
 
-async fn a_page_ends_at_its_limit(bed: TestStore) -> Result<(), Stop> {
-    let names = put_numbered(&bed, PAGE_ENTRIES_MAX + 5).await?;
+async fn page_ends_at_its_entry_limit(harness: TestStore) -> Result<(), CaseError> {
+    let names = put_numbered(&harness, PAGE_ENTRIES_MAX + 5).await?;
     for limit in [1, 2, 99, PAGE_ENTRIES_MAX] {
         for reverse in [false, true] {
             let expected: Vec<_> =
                 if reverse { names.iter().rev().collect() } else { names.iter().collect() };
-            let page = bed.read_range(&RangeQuery { limit, reverse, ..everything() }).await?;
+            let page = harness.read_range(&RangeQuery { limit, reverse, ..everything() }).await?;
             // On a busy machine a long page may end at its time.
-            let held =
+            let key_count =
                 if limit == PAGE_ENTRIES_MAX { page.entries.len().clamp(1, limit) } else { limit };
             ensure_eq!(
                 keys(&page.entries),
-                expected.iter().take(held).map(|name| name.as_str()).collect::<Vec<_>>(),
+                expected.iter().take(key_count).map(|name| name.as_str()).collect::<Vec<_>>(),
                 "{limit}, {reverse}"
             );
             ensure_eq!(
                 page.next.as_ref().map(|key| key.as_str()),
-                expected.get(held - 1).map(|name| name.as_str()),
+                expected.get(key_count - 1).map(|name| name.as_str()),
                 "its cursor"
             );
         }
@@ -64,25 +64,27 @@ async fn a_page_ends_at_its_limit(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn a_full_page_has_a_next_only_where_more_follows(bed: TestStore) -> Result<(), Stop> {
-    bed.apply(["a", "b", "c", "x/1", "x/2", "y"].map(|key| put(key, "v")).to_vec()).await?;
+async fn full_page_has_a_cursor_only_if_more_entries_follow(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    harness.apply(["a", "b", "c", "x/1", "x/2", "y"].map(|key| put(key, "v")).to_vec()).await?;
     for reverse in [false, true] {
-        for (range, held) in
+        for (range, key_count) in
             [(KeyRange::all(), 6), (KeyRange::prefix("x/"), 2), (KeyRange::prefix("z"), 0)]
         {
             for limit in 1..8 {
-                let page = bed
+                let page = harness
                     .read_range(&RangeQuery { limit, reverse, ..RangeQuery::of(range.clone()) })
                     .await?;
                 ensure_eq!(
                     page.entries.len(),
-                    held.min(limit),
+                    key_count.min(limit),
                     "entries of {range:?} with limit {limit}"
                 );
                 ensure_eq!(
                     page.next.is_some(),
-                    limit < held,
-                    "whether a page of {limit} out of {held} has a next, reverse: {reverse}"
+                    limit < key_count,
+                    "whether a page of {limit} out of {key_count} has a next, reverse: {reverse}"
                 );
             }
         }
@@ -90,15 +92,15 @@ async fn a_full_page_has_a_next_only_where_more_follows(bed: TestStore) -> Resul
     Ok(())
 }
 
-async fn a_page_ends_at_its_bytes(bed: TestStore) -> Result<(), Stop> {
-    const VALUE: usize = 1 << 20;
-    let count = PAGE_BYTES_MAX / VALUE * 2 + 3;
+async fn page_ends_at_its_byte_limit(harness: TestStore) -> Result<(), CaseError> {
+    const VALUE_BYTES: usize = 1 << 20;
+    let count = PAGE_BYTES_MAX / VALUE_BYTES * 2 + 3;
     for number in 0..count {
-        bed.put(&format!("{number:03}"), pattern(VALUE + number)).await?;
+        harness.put(&format!("{number:03}"), pattern(VALUE_BYTES + number)).await?;
     }
     for reverse in [false, true] {
-        let pages = bed.pages(RangeQuery { reverse, ..everything() }).await?;
-        for (at, page) in pages.iter().enumerate() {
+        let pages = harness.pages(RangeQuery { reverse, ..everything() }).await?;
+        for (index, page) in pages.iter().enumerate() {
             let bytes: usize = page
                 .entries
                 .iter()
@@ -107,26 +109,29 @@ async fn a_page_ends_at_its_bytes(bed: TestStore) -> Result<(), Stop> {
                 .sum();
             ensure!(
                 bytes <= PAGE_BYTES_MAX || page.entries.len() == 1,
-                "page {at} holds {bytes} bytes of values"
+                "page {index} holds {bytes} bytes of values"
             );
             // It must not end long before its budget either: only the last page may be small.
             ensure!(
-                bytes + VALUE + count >= PAGE_BYTES_MAX || page.next.is_none(),
-                "page {at} ended at {bytes} bytes"
+                bytes + VALUE_BYTES + count >= PAGE_BYTES_MAX || page.next.is_none(),
+                "page {index} ended at {bytes} bytes"
             );
-            ensure!(!page.entries.is_empty() || pages.len() == at + 1, "page {at} holds an entry");
+            ensure!(
+                !page.entries.is_empty() || pages.len() == index + 1,
+                "page {index} holds an entry"
+            );
         }
         let read: Vec<_> = pages.iter().flat_map(|page| &page.entries).collect();
         ensure_eq!(read.len(), count, "entries in all pages");
         for entry in read {
             let number: usize = entry.key.as_str().parse()?;
             ensure!(
-                entry.value.as_deref() == Some(&pattern(VALUE + number)),
+                entry.value.as_deref() == Some(&pattern(VALUE_BYTES + number)),
                 "the value of {} came back",
                 entry.key
             );
         }
-        let headers = bed
+        let headers = harness
             .pages(RangeQuery { reverse, projection: Projection::Header, ..everything() })
             .await?;
         ensure_eq!(
@@ -138,20 +143,20 @@ async fn a_page_ends_at_its_bytes(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn a_page_ends_at_its_scan_budget(bed: TestStore) -> Result<(), Stop> {
-    let dead = SCAN_RECORDS_MAX + BATCH_ITEMS_MAX;
-    bed.put("a-first", "x").await?;
-    for part in 0..dead / BATCH_ITEMS_MAX {
+async fn page_ends_at_its_scan_budget(harness: TestStore) -> Result<(), CaseError> {
+    let expired = SCAN_RECORDS_MAX + BATCH_ITEMS_MAX;
+    harness.put("a-first", "x").await?;
+    for part in 0..expired / BATCH_ITEMS_MAX {
         let items = (0..BATCH_ITEMS_MAX)
             .map(|number| put_ttl(&format!("dead-{part:02}-{number:05}"), "x", 1))
             .collect();
-        bed.apply(items).await?;
+        harness.apply(items).await?;
     }
-    bed.put("z-last", "x").await?;
-    bed.advance(2);
+    harness.put("z-last", "x").await?;
+    harness.advance(2);
     // Backends that read as many records as the page may hold entries get past the expired ones in other steps where it holds few.
     for (reverse, limit) in [(false, PAGE_ENTRIES_MAX), (true, 1_000)] {
-        let pages = bed.pages(RangeQuery { limit, reverse, ..everything() }).await?;
+        let pages = harness.pages(RangeQuery { limit, reverse, ..everything() }).await?;
         for page in &pages {
             ensure!(
                 !page.entries.is_empty() || page.next.is_some() || pages.len() > 1,
@@ -163,8 +168,12 @@ async fn a_page_ends_at_its_scan_budget(bed: TestStore) -> Result<(), Stop> {
             expected.reverse();
         }
         let read: Vec<_> = pages.iter().flat_map(|page| keys(&page.entries)).collect();
-        ensure_eq!(read, expected, "what is left among {dead} expired entries, reverse: {reverse}");
-        let found = bed
+        ensure_eq!(
+            read,
+            expected,
+            "what is left among {expired} expired entries, reverse: {reverse}"
+        );
+        let found = harness
             .pages(RangeQuery { limit, reverse, ..RangeQuery::of(KeyRange::prefix("dead-")) })
             .await?;
         ensure!(
@@ -175,34 +184,37 @@ async fn a_page_ends_at_its_scan_budget(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn a_page_is_one_snapshot(bed: TestStore) -> Result<(), Stop> {
+async fn page_is_a_consistent_snapshot(harness: TestStore) -> Result<(), CaseError> {
     // One batch deletes the first key and creates the last, then the other way round: a scan that is not a snapshot finds both or none.
-    async fn move_token(bed: TestStore, round: u64) -> Result<(), Stop> {
+    async fn move_token(harness: TestStore, round: u64) -> Result<(), CaseError> {
         let (from, to) = if round.is_multiple_of(2) { ("a", "z") } else { ("z", "a") };
-        bed.apply(vec![delete(from), put(to, "token")]).await.map(drop)
+        harness.apply(vec![delete(from), put(to, "token")]).await.map(drop)
     }
-    bed.apply((0..500).map(|number| put(&format!("m-{number:03}"), pattern(64))).collect()).await?;
-    bed.put("a", "token").await?;
-    let mut writing = bed.keep_writing(move_token);
-    while let Some(number) = writing.next_look() {
-        let page = bed.read_range(&RangeQuery { reverse: number % 2 == 1, ..everything() }).await?;
+    harness
+        .apply((0..500).map(|number| put(&format!("m-{number:03}"), pattern(64))).collect())
+        .await?;
+    harness.put("a", "token").await?;
+    let mut writing = harness.keep_writing(move_token);
+    while let Some(number) = writing.next_check() {
+        let page =
+            harness.read_range(&RangeQuery { reverse: number % 2 == 1, ..everything() }).await?;
         let found = page.entries.len();
         ensure!(
-            found == 501 || !bed.has_common_snapshot(),
+            found == 501 || !harness.has_common_snapshot(),
             "{found} entries of a snapshot: the filler and one token"
         );
         let filler =
             page.entries.iter().filter(|entry| entry.key.as_str().starts_with("m-")).count();
         ensure_eq!(filler, 500, "entries that are there throughout");
     }
-    writing.end().await?;
-    ensure_eq!(bed.read_range(&everything()).await?.entries.len(), 501, "entries at the end");
-    bed.shown_with_snapshots()
+    writing.stop().await?;
+    ensure_eq!(harness.read_range(&everything()).await?.entries.len(), 501, "entries at the end");
+    harness.snapshot_verdict()
 }
 
-async fn pages_add_up_to_the_range(bed: TestStore) -> Result<(), Stop> {
-    put_numbered(&bed, 200).await?;
-    let whole = bed.read_range(&everything()).await?.entries;
+async fn pages_add_up_to_the_range(harness: TestStore) -> Result<(), CaseError> {
+    put_numbered(&harness, 200).await?;
+    let whole = harness.read_range(&everything()).await?.entries;
     ensure_eq!(whole.len(), 200, "entries in one page");
     for reverse in [false, true] {
         let mut expected = whole.clone();
@@ -210,7 +222,7 @@ async fn pages_add_up_to_the_range(bed: TestStore) -> Result<(), Stop> {
             expected.reverse();
         }
         for limit in [1, 2, 3, 7, 100, 199, 200, 201] {
-            let pages = bed.pages(RangeQuery { limit, reverse, ..everything() }).await?;
+            let pages = harness.pages(RangeQuery { limit, reverse, ..everything() }).await?;
             ensure!(
                 pages.iter().all(|page| page.entries.len() <= limit),
                 "no page is over its limit of {limit}"
@@ -222,19 +234,21 @@ async fn pages_add_up_to_the_range(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn pages_go_on_after_their_cursor_was_deleted(bed: TestStore) -> Result<(), Stop> {
+async fn paging_continues_after_the_cursor_key_is_deleted(
+    harness: TestStore,
+) -> Result<(), CaseError> {
     for reverse in [false, true] {
-        let mut names = put_numbered(&bed, 30).await?;
+        let mut names = put_numbered(&harness, 30).await?;
         if reverse {
             names.reverse();
         }
         let mut scan = RangeQuery { limit: 4, reverse, ..everything() };
         let mut read = Vec::new();
         loop {
-            let page = bed.read_range(&scan).await?;
+            let page = harness.read_range(&scan).await?;
             read.extend(keys(&page.entries).into_iter().map(str::to_owned));
             let Some(next) = page.next else { break };
-            bed.delete(next.as_str()).await?;
+            harness.delete(next.as_str()).await?;
             scan.after = Some(next);
         }
         ensure_eq!(
@@ -246,16 +260,16 @@ async fn pages_go_on_after_their_cursor_was_deleted(bed: TestStore) -> Result<()
     Ok(())
 }
 
-async fn paging_is_exact_under_writes(bed: TestStore) -> Result<(), Stop> {
+async fn paging_is_exact_under_writes(harness: TestStore) -> Result<(), CaseError> {
     const STABLE: usize = 60;
     let stable: Vec<_> = (0..STABLE).map(|number| format!("{number:03}")).collect();
-    bed.apply(stable.iter().map(|key| put(key, "0")).collect()).await?;
+    harness.apply(stable.iter().map(|key| put(key, "0")).collect()).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let churn = tokio::spawn({
-        let (bed, stop) = (bed.clone(), Arc::clone(&stop));
-        async move { churn(&bed, &stop, STABLE).await }
+        let (harness, stop) = (harness.clone(), Arc::clone(&stop));
+        async move { churn(&harness, &stop, STABLE).await }
     });
-    let checked = page_through(&bed, &stable).await;
+    let checked = page_through(&harness, &stable).await;
     stop.store(true, Ordering::SeqCst);
     let rounds = super::test_store::joined(churn).await?;
     checked?;
@@ -264,28 +278,28 @@ async fn paging_is_exact_under_writes(bed: TestStore) -> Result<(), Stop> {
 }
 
 /// Overwrites the stable keys, and creates and deletes keys beside each of them, until it is told to stop.
-async fn churn(bed: &TestStore, stop: &AtomicBool, stable: usize) -> Result<u64, Stop> {
+async fn churn(harness: &TestStore, stop: &AtomicBool, stable: usize) -> Result<u64, CaseError> {
     let mut round = 0_u64;
     while !stop.load(Ordering::SeqCst) {
         for number in 0..stable {
-            let beside = format!("{number:03}-{}", round % 3);
+            let neighbor = format!("{number:03}-{}", round % 3);
             let item = if (round + number as u64).is_multiple_of(2) {
-                put(&beside, "x")
+                put(&neighbor, "x")
             } else {
-                delete(&beside)
+                delete(&neighbor)
             };
-            bed.write(vec![item, put(&format!("{number:03}"), round.to_string())]).await?;
+            harness.write(vec![item, put(&format!("{number:03}"), round.to_string())]).await?;
             round += 1;
         }
     }
     Ok(round)
 }
 
-async fn page_through(bed: &TestStore, stable: &[String]) -> Result<(), Stop> {
+async fn page_through(harness: &TestStore, stable: &[String]) -> Result<(), CaseError> {
     for pass in 0..40_usize {
         let reverse = pass % 2 == 1;
         let limit = [1, 3, 7, 20][pass % 4];
-        let read = bed.entries(RangeQuery { limit, reverse, ..everything() }).await?;
+        let read = harness.entries(RangeQuery { limit, reverse, ..everything() }).await?;
         let mut seen: Vec<_> = keys(&read).into_iter().map(str::to_owned).collect();
         if reverse {
             seen.reverse();

@@ -7,7 +7,7 @@ use kvstore_types::{
 };
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{TestStore, key_of, keys, put},
 };
@@ -16,15 +16,15 @@ cases! {
     keys_are_ordered_by_their_bytes: ["C3"],
     start_and_end_are_inclusive: ["C7"],
     start_end_and_prefix_restrict_together: ["C7", "C3"],
-    a_cursor_may_lie_anywhere: ["C6", "C7"],
-    prefixes_of_the_last_characters_end: ["C7"],
-    a_filter_leaves_the_keys_that_contain_a_text: ["C6", "C7"],
-    a_search_gets_on_where_nothing_matches: ["C5", "C6", "C7"],
-    the_access_document_is_in_no_range: ["C32"],
+    cursor_can_be_at_any_position: ["C6", "C7"],
+    prefixes_of_the_highest_code_points_are_bounded_correctly: ["C7"],
+    filter_selects_keys_that_contain_a_substring: ["C6", "C7"],
+    filtered_scan_advances_without_matches: ["C5", "C6", "C7"],
+    access_document_is_excluded_from_ranges: ["C32"],
 }
 
 /// Keys whose order differs by bytes, by UTF-16, by case and by locale, with neighbours that end and begin with what the others do.
-fn odd_keys() -> Vec<String> {
+fn unusual_keys() -> Vec<String> {
     let long = |text: &str| text.repeat(KEY_CHARS_MAX);
     [
         "\u{1}",
@@ -83,22 +83,23 @@ fn odd_keys() -> Vec<String> {
     .collect()
 }
 
-async fn with_odd_keys(bed: &TestStore) -> Result<Vec<Key>, Stop> {
-    let mut sorted: Vec<_> = odd_keys().iter().map(|key| key_of(key)).collect::<Result<_, _>>()?;
+async fn write_unusual_keys(harness: &TestStore) -> Result<Vec<Key>, CaseError> {
+    let mut sorted: Vec<_> =
+        unusual_keys().iter().map(|key| key_of(key)).collect::<Result<_, _>>()?;
     // Written in an order that is neither theirs nor its reverse.
     sorted.sort_by_key(|key| {
         key.as_bytes().iter().map(|byte| u64::from(byte.reverse_bits())).sum::<u64>()
     });
-    bed.apply(sorted.iter().map(|key| put(key.as_str(), key.as_bytes())).collect()).await?;
+    harness.apply(sorted.iter().map(|key| put(key.as_str(), key.as_bytes())).collect()).await?;
     sorted.sort_by(|a, b| a.as_bytes().cmp(b.as_bytes()));
     Ok(sorted)
 }
 
-async fn keys_are_ordered_by_their_bytes(bed: TestStore) -> Result<(), Stop> {
-    let sorted = with_odd_keys(&bed).await?;
+async fn keys_are_ordered_by_their_bytes(harness: TestStore) -> Result<(), CaseError> {
+    let sorted = write_unusual_keys(&harness).await?;
     for reverse in [false, true] {
         for limit in [1, 4, 10_000] {
-            let read = bed
+            let read = harness
                 .entries(RangeQuery { reverse, limit, ..RangeQuery::of(KeyRange::all()) })
                 .await?;
             let mut expected: Vec<_> = sorted.iter().map(Key::as_str).collect();
@@ -115,7 +116,7 @@ async fn keys_are_ordered_by_their_bytes(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn the_access_document_is_in_no_range(bed: TestStore) -> Result<(), Stop> {
+async fn access_document_is_excluded_from_ranges(harness: TestStore) -> Result<(), CaseError> {
     let key = Key::of_access_document();
     let item = |value: String, condition| Item {
         key: key.clone(),
@@ -123,29 +124,31 @@ async fn the_access_document_is_in_no_range(bed: TestStore) -> Result<(), Stop> 
         condition,
     };
     let long = "x".repeat(10_000);
-    bed.apply(vec![
-        item("first".into(), Some(Condition::Absent)),
-        put("a", "x"),
-        put("\u{1}", "x"),
-    ])
-    .await?;
-    bed.apply(vec![item(long.clone(), Some(Condition::Present))]).await?;
-    let read = bed.store.read(&key, Projection::Full, Consistency::Linearizable).await?;
+    harness
+        .apply(vec![
+            item("first".into(), Some(Condition::Absent)),
+            put("a", "x"),
+            put("\u{1}", "x"),
+        ])
+        .await?;
+    harness.apply(vec![item(long.clone(), Some(Condition::Present))]).await?;
+    let read = harness.store.read(&key, Projection::Full, Consistency::Linearizable).await?;
     ensure_eq!(
         read.and_then(|entry| entry.value).as_deref(),
         Some(long.as_bytes()),
         "it is read by its key"
     );
     for (reverse, limit) in [(false, 1), (true, 1), (false, 100), (true, 100)] {
-        let read =
-            bed.entries(RangeQuery { reverse, limit, ..RangeQuery::of(KeyRange::all()) }).await?;
+        let read = harness
+            .entries(RangeQuery { reverse, limit, ..RangeQuery::of(KeyRange::all()) })
+            .await?;
         ensure_eq!(read.len(), 2, "keys in pages of {limit}, reverse: {reverse}");
     }
     Ok(())
 }
 
-async fn start_and_end_are_inclusive(bed: TestStore) -> Result<(), Stop> {
-    bed.apply(["a", "b", "b\u{1}", "c", "d"].map(|key| put(key, "x")).to_vec()).await?;
+async fn start_and_end_are_inclusive(harness: TestStore) -> Result<(), CaseError> {
+    harness.apply(["a", "b", "b\u{1}", "c", "d"].map(|key| put(key, "x")).to_vec()).await?;
     for (start, end, expected) in [
         (Some("b"), Some("c"), vec!["b", "b\u{1}", "c"]),
         (Some("b"), Some("b"), vec!["b"]),
@@ -156,25 +159,25 @@ async fn start_and_end_are_inclusive(bed: TestStore) -> Result<(), Stop> {
         (None, Some("A"), vec![]),
     ] {
         let ends = (start.map(key_of).transpose()?, end.map(key_of).transpose()?);
-        let read = bed.entries(RangeQuery::of(KeyRange::new(ends.0, ends.1, None)?)).await?;
+        let read = harness.entries(RangeQuery::of(KeyRange::new(ends.0, ends.1, None)?)).await?;
         ensure_eq!(keys(&read), expected, "from {start:?} to {end:?}");
     }
     Ok(())
 }
 
 /// Starts, ends and prefixes that lie before, in, at the edges of and after each other.
-const MARKS: [&str; 10] =
+const BOUNDS: [&str; 10] =
     ["A", "a", "a/", "aa", "b", "é", "é\u{1}", "\u{ffff}", "\u{10ffff}", "\u{10ffff}\u{10ffff}"];
 
-fn marks() -> impl Iterator<Item = Option<&'static str>> + Clone {
-    std::iter::once(None).chain(MARKS.into_iter().map(Some))
+fn bounds() -> impl Iterator<Item = Option<&'static str>> + Clone {
+    std::iter::once(None).chain(BOUNDS.into_iter().map(Some))
 }
 
-async fn start_end_and_prefix_restrict_together(bed: TestStore) -> Result<(), Stop> {
-    let sorted = with_odd_keys(&bed).await?;
-    for start in marks() {
-        for end in marks() {
-            for prefix in marks() {
+async fn start_end_and_prefix_restrict_together(harness: TestStore) -> Result<(), CaseError> {
+    let sorted = write_unusual_keys(&harness).await?;
+    for start in bounds() {
+        for end in bounds() {
+            for prefix in bounds() {
                 let ends = (start.map(key_of).transpose()?, end.map(key_of).transpose()?);
                 let Ok(range) = KeyRange::new(ends.0, ends.1, prefix) else { continue };
                 let expected: Vec<_> = sorted
@@ -182,8 +185,8 @@ async fn start_end_and_prefix_restrict_together(bed: TestStore) -> Result<(), St
                     .filter(|key| in_range(key, start, end, prefix))
                     .map(Key::as_str)
                     .collect();
-                both_ways(
-                    &bed,
+                check_both_directions(
+                    &harness,
                     range,
                     &expected,
                     &format!("start {start:?}, end {end:?}, prefix {prefix:?}"),
@@ -203,22 +206,22 @@ fn in_range(key: &Key, start: Option<&str>, end: Option<&str>, prefix: Option<&s
         && prefix.is_none_or(|prefix| bytes.starts_with(prefix.as_bytes()))
 }
 
-async fn both_ways(
-    bed: &TestStore,
+async fn check_both_directions(
+    harness: &TestStore,
     range: KeyRange,
     expected: &[&str],
-    what: &str,
-) -> Result<(), Stop> {
+    context: &str,
+) -> Result<(), CaseError> {
     let forward = RangeQuery { projection: Projection::Header, ..RangeQuery::of(range) };
-    ensure_eq!(keys(&bed.entries(forward.clone()).await?), expected, "{what}");
-    let backward = bed.entries(RangeQuery { reverse: true, ..forward }).await?;
-    let turned: Vec<_> = backward.into_iter().rev().collect::<Vec<Entry>>();
-    ensure_eq!(keys(&turned), expected, "{what}, reverse");
+    ensure_eq!(keys(&harness.entries(forward.clone()).await?), expected, "{context}");
+    let backward = harness.entries(RangeQuery { reverse: true, ..forward }).await?;
+    let reversed: Vec<_> = backward.into_iter().rev().collect::<Vec<Entry>>();
+    ensure_eq!(keys(&reversed), expected, "{context}, reverse");
     Ok(())
 }
 
-async fn a_cursor_may_lie_anywhere(bed: TestStore) -> Result<(), Stop> {
-    let sorted = with_odd_keys(&bed).await?;
+async fn cursor_can_be_at_any_position(harness: TestStore) -> Result<(), CaseError> {
+    let sorted = write_unusual_keys(&harness).await?;
     let range = KeyRange::new(Some(key_of("a")?), Some(key_of("é")?), None)?;
     // Before the range, in it on a key and between keys, at its ends, and after it.
     for after in ["\u{1}", "A", "Zz", "a", "a/a", "aa", "q", "z", "é", "é\u{1}", "ê", "\u{10ffff}"]
@@ -241,7 +244,7 @@ async fn a_cursor_may_lie_anywhere(bed: TestStore) -> Result<(), Stop> {
                 expected.reverse();
             }
             ensure_eq!(
-                keys(&bed.entries(scan).await?),
+                keys(&harness.entries(scan).await?),
                 expected,
                 "after {after:?}, reverse: {reverse}"
             );
@@ -250,8 +253,10 @@ async fn a_cursor_may_lie_anywhere(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn prefixes_of_the_last_characters_end(bed: TestStore) -> Result<(), Stop> {
-    let sorted = with_odd_keys(&bed).await?;
+async fn prefixes_of_the_highest_code_points_are_bounded_correctly(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let sorted = write_unusual_keys(&harness).await?;
     let long = "\u{10ffff}".repeat(KEY_CHARS_MAX);
     for prefix in [
         "\u{7f}",
@@ -267,16 +272,16 @@ async fn prefixes_of_the_last_characters_end(bed: TestStore) -> Result<(), Stop>
     ] {
         let expected: Vec<_> =
             sorted.iter().map(Key::as_str).filter(|key| key.starts_with(prefix)).collect();
-        both_ways(
-            &bed,
+        check_both_directions(
+            &harness,
             KeyRange::prefix(prefix),
             &expected,
             &format!("prefix {:?}...", prefix.chars().next()),
         )
         .await?;
     }
-    both_ways(
-        &bed,
+    check_both_directions(
+        &harness,
         KeyRange::prefix(""),
         &sorted.iter().map(Key::as_str).collect::<Vec<_>>(),
         "an empty prefix",
@@ -284,16 +289,17 @@ async fn prefixes_of_the_last_characters_end(bed: TestStore) -> Result<(), Stop>
     .await
 }
 
-async fn a_filter_leaves_the_keys_that_contain_a_text(bed: TestStore) -> Result<(), Stop> {
-    with_odd_keys(&bed).await?;
+async fn filter_selects_keys_that_contain_a_substring(harness: TestStore) -> Result<(), CaseError> {
+    write_unusual_keys(&harness).await?;
     // What patterns of a database mean otherwise.
-    bed.apply(
-        ["100%", "100_a", "100xa", "a\\b", "a%b", "A%B", "[ab]", "a*b"]
-            .map(|key| put(key, key))
-            .to_vec(),
-    )
-    .await?;
-    let stored: Vec<_> = bed.contents().await?.into_iter().map(|entry| entry.key).collect();
+    harness
+        .apply(
+            ["100%", "100_a", "100xa", "a\\b", "a%b", "A%B", "[ab]", "a*b"]
+                .map(|key| put(key, key))
+                .to_vec(),
+        )
+        .await?;
+    let stored: Vec<_> = harness.contents().await?.into_iter().map(|entry| entry.key).collect();
     for text in [
         "%",
         "_",
@@ -330,7 +336,7 @@ async fn a_filter_leaves_the_keys_that_contain_a_text(bed: TestStore) -> Result<
                         projection,
                         ..RangeQuery::of(KeyRange::prefix(prefix))
                     };
-                    let read = bed.entries(scan).await?;
+                    let read = harness.entries(scan).await?;
                     expected.sort_unstable();
                     if reverse {
                         expected.reverse();
@@ -352,15 +358,18 @@ async fn a_filter_leaves_the_keys_that_contain_a_text(bed: TestStore) -> Result<
     Ok(())
 }
 
-async fn a_search_gets_on_where_nothing_matches(bed: TestStore) -> Result<(), Stop> {
+async fn filtered_scan_advances_without_matches(harness: TestStore) -> Result<(), CaseError> {
     // More than one page examines.
     for batch in 0..11 {
-        bed.apply(
-            (0..BATCH_ITEMS_MAX).map(|item| put(&format!("{batch:02}/{item:04}"), "")).collect(),
-        )
-        .await?;
+        harness
+            .apply(
+                (0..BATCH_ITEMS_MAX)
+                    .map(|item| put(&format!("{batch:02}/{item:04}"), ""))
+                    .collect(),
+            )
+            .await?;
     }
-    bed.put("05/wanted", "v").await?;
+    harness.put("05/wanted", "v").await?;
     for reverse in [false, true] {
         let scan = RangeQuery {
             filter: Some(KeyFilter::contains("want")),
@@ -368,12 +377,12 @@ async fn a_search_gets_on_where_nothing_matches(bed: TestStore) -> Result<(), St
             reverse,
             ..RangeQuery::of(KeyRange::all())
         };
-        let pages = bed.pages(scan.clone()).await?;
+        let pages = harness.pages(scan.clone()).await?;
         ensure!(pages.len() > 1, "all was searched by one page, reverse: {reverse}");
         let found: Vec<_> = pages.iter().flat_map(|page| keys(&page.entries)).collect();
         ensure_eq!(found, ["05/wanted"], "what was found, reverse: {reverse}");
         let none =
-            bed.pages(RangeQuery { filter: Some(KeyFilter::contains("none")), ..scan }).await?;
+            harness.pages(RangeQuery { filter: Some(KeyFilter::contains("none")), ..scan }).await?;
         ensure!(
             none.len() > 1 && none.iter().all(|page| page.entries.is_empty()),
             "{} pages where nothing matches",

@@ -9,29 +9,29 @@ use bytes::Bytes;
 use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery};
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{TestStore, key_of, keys, pattern, put, put_ttl},
 };
 
 cases! {
-    an_empty_store_answers: ["C5", "C9"],
+    empty_store_returns_empty_results: ["C5", "C9"],
     every_kind_of_read_sees_an_acknowledged_write: ["C4"],
     reads_are_never_behind_an_acknowledged_write: ["C4"],
-    a_stale_read_shows_the_applied_revision: ["C4"],
+    stale_read_reflects_the_applied_revision: ["C4"],
     header_reads_agree_with_full_reads: ["C8"],
-    reads_of_many_keys_keep_the_order_asked_for: ["C9"],
-    reads_of_many_keys_are_one_snapshot: ["C9"],
-    values_in_turn_are_those_of_single_reads: ["C33", "C17"],
+    multi_key_read_preserves_the_requested_order: ["C9"],
+    multi_key_read_uses_one_snapshot: ["C9"],
+    read_each_matches_single_reads: ["C33", "C17"],
 }
 
-async fn an_empty_store_answers(bed: TestStore) -> Result<(), Stop> {
-    ensure_eq!(bed.get("a").await?, None, "an absent key");
-    ensure_eq!(bed.get_many(&["a", "b"]).await?, vec![None, None], "absent keys");
-    ensure_eq!(bed.get_many(&[]).await?, Vec::<Option<Entry>>::new(), "no keys");
+async fn empty_store_returns_empty_results(harness: TestStore) -> Result<(), CaseError> {
+    ensure_eq!(harness.get("a").await?, None, "an absent key");
+    ensure_eq!(harness.get_many(&["a", "b"]).await?, vec![None, None], "absent keys");
+    ensure_eq!(harness.get_many(&[]).await?, Vec::<Option<Entry>>::new(), "no keys");
     for reverse in [false, true] {
         let page =
-            bed.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }).await?;
+            harness.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }).await?;
         ensure!(
             page.entries.is_empty() && page.next.is_none(),
             "a page of an empty store: {page:?}"
@@ -40,37 +40,43 @@ async fn an_empty_store_answers(bed: TestStore) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn every_kind_of_read_sees_an_acknowledged_write(bed: TestStore) -> Result<(), Stop> {
+async fn every_kind_of_read_sees_an_acknowledged_write(
+    harness: TestStore,
+) -> Result<(), CaseError> {
     for round in 0..100_usize {
         // Sizes on both sides of what is stored inline, and every third round the key goes.
         let value = pattern([0, 10, 4096, 4097, 20_000][round % 5]);
-        let header = bed.put("key", value.clone()).await?;
+        let header = harness.put("key", value.clone()).await?;
         let entry = Entry::new(key_of("key")?, header, value.into());
-        see(&bed, Some(&entry), round).await?;
-        see(&bed, Some(&entry), round).await?;
+        check_all_reads(&harness, Some(&entry), round).await?;
+        check_all_reads(&harness, Some(&entry), round).await?;
         if round % 3 == 0 {
-            super::test_store::applied(bed.delete("key").await?)?;
-            see(&bed, None, round).await?;
+            super::test_store::applied(harness.delete("key").await?)?;
+            check_all_reads(&harness, None, round).await?;
         }
     }
     Ok(())
 }
 
-async fn see(bed: &TestStore, expected: Option<&Entry>, round: usize) -> Result<(), Stop> {
+async fn check_all_reads(
+    harness: &TestStore,
+    expected: Option<&Entry>,
+    round: usize,
+) -> Result<(), CaseError> {
     let expected = expected.cloned();
-    ensure_eq!(bed.get("key").await?, expected, "a read in round {round}");
+    ensure_eq!(harness.get("key").await?, expected, "a read in round {round}");
     ensure_eq!(
-        bed.get_many(&["key"]).await?,
+        harness.get_many(&["key"]).await?,
         vec![expected.clone()],
         "a read of many in round {round}"
     );
     ensure_eq!(
-        bed.contents().await?,
+        harness.contents().await?,
         expected.clone().into_iter().collect::<Vec<_>>(),
         "a page in round {round}"
     );
     let header =
-        bed.store.read(&key_of("key")?, Projection::Header, Consistency::Linearizable).await?;
+        harness.store.read(&key_of("key")?, Projection::Header, Consistency::Linearizable).await?;
     ensure_eq!(
         header.map(|entry| entry.header),
         expected.map(|entry| entry.header),
@@ -79,45 +85,33 @@ async fn see(bed: &TestStore, expected: Option<&Entry>, round: usize) -> Result<
     Ok(())
 }
 
-async fn reads_are_never_behind_an_acknowledged_write(bed: TestStore) -> Result<(), Stop> {
+async fn reads_are_never_behind_an_acknowledged_write(harness: TestStore) -> Result<(), CaseError> {
     const WRITES: u64 = 400;
-    let (acknowledged, ended) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let (acknowledged, finished) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let writer = tokio::spawn({
-        let (bed, acknowledged, ended) =
-            (bed.clone(), Arc::clone(&acknowledged), Arc::clone(&ended));
+        let (harness, acknowledged, finished) =
+            (harness.clone(), Arc::clone(&acknowledged), Arc::clone(&finished));
         async move {
-            let written = write_numbers(&bed, WRITES, &acknowledged).await;
-            ended.store(true, Ordering::SeqCst);
+            let written = write_numbers(&harness, WRITES, &acknowledged).await;
+            finished.store(true, Ordering::SeqCst);
             written
         }
     });
-    let readers = bed.race(4, |bed, reader| {
-        let (acknowledged, ended) = (Arc::clone(&acknowledged), Arc::clone(&ended));
+    let readers = harness.race(4, |harness, reader| {
+        let (acknowledged, finished) = (Arc::clone(&acknowledged), Arc::clone(&finished));
         async move {
-            let (mut last, mut over) = (0, false);
-            while !over {
-                over = ended.load(Ordering::SeqCst);
-                let least = acknowledged.load(Ordering::SeqCst).max(last);
+            let (mut last, mut is_finished) = (0, false);
+            while !is_finished {
+                is_finished = finished.load(Ordering::SeqCst);
+                let min_version = acknowledged.load(Ordering::SeqCst).max(last);
                 let entry = match reader {
-                    0 => bed.get("key").await?,
-                    1 => bed.get_many(&["key"]).await?.into_iter().next().flatten(),
-                    2 => bed
-                        .read_range(&RangeQuery::of(KeyRange::all()))
-                        .await?
-                        .entries
-                        .into_iter()
-                        .next(),
-                    _ => {
-                        bed.store
-                            .read(&key_of("key")?, Projection::Header, Consistency::Linearizable)
-                            .await?
-                    }
+                    0 => harness.get("key").await?,
+                    1 => harness.get_many(&["key"]).await?.into_iter().next().flatten(),
+                    2 => harness.read_range(&RangeQuery::of(KeyRange::all())).await?.entries.into_iter().next(),
+                    _ => harness.store.read(&key_of("key")?, Projection::Header, Consistency::Linearizable).await?,
                 };
                 let seen = entry.map_or(0, |entry| entry.header.version);
-                ensure!(
-                    seen >= least,
-                    "reader {reader} saw version {seen} after {least} was acknowledged or seen"
-                );
+                ensure!(seen >= min_version, "reader {reader} saw version {seen} after {min_version} was acknowledged or seen");
                 last = seen;
                 // A reader that never waits would keep the writer off a single-threaded runtime.
                 tokio::task::yield_now().await;
@@ -130,22 +124,27 @@ async fn reads_are_never_behind_an_acknowledged_write(bed: TestStore) -> Result<
     read.map(drop)
 }
 
-async fn write_numbers(bed: &TestStore, writes: u64, acknowledged: &AtomicU64) -> Result<(), Stop> {
+async fn write_numbers(
+    harness: &TestStore,
+    writes: u64,
+    acknowledged: &AtomicU64,
+) -> Result<(), CaseError> {
     for number in 1..=writes {
-        let header = bed.put("key", number.to_string()).await?;
+        let header = harness.put("key", number.to_string()).await?;
         ensure_eq!(header.version, number, "the version of write {number}");
         acknowledged.store(number, Ordering::SeqCst);
     }
     Ok(())
 }
 
-async fn a_stale_read_shows_the_applied_revision(bed: TestStore) -> Result<(), Stop> {
+async fn stale_read_reflects_the_applied_revision(harness: TestStore) -> Result<(), CaseError> {
     for round in 0..50_u64 {
-        let header = bed.put("key", round.to_string()).await?;
-        while bed.store.applied_revision() < header.revision {
+        let header = harness.put("key", round.to_string()).await?;
+        while harness.store.applied_revision() < header.revision {
             kvstore_testkit::pause().await;
         }
-        let read = bed.store.read(&key_of("key")?, Projection::Full, Consistency::Stale).await?;
+        let read =
+            harness.store.read(&key_of("key")?, Projection::Full, Consistency::Stale).await?;
         ensure_eq!(
             read.map(|entry| entry.header),
             Some(header),
@@ -153,26 +152,29 @@ async fn a_stale_read_shows_the_applied_revision(bed: TestStore) -> Result<(), S
             header.revision
         );
         ensure!(
-            bed.store.status().applied >= header.revision,
+            harness.store.status().applied >= header.revision,
             "the status of round {round} tells the applied revision"
         );
-        if !bed.has_store_wide_order() {
+        if !harness.has_store_wide_order() {
             continue;
         }
-        let page =
-            bed.store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Stale).await?.value;
+        let page = harness
+            .store
+            .read_range(&RangeQuery::of(KeyRange::all()), Consistency::Stale)
+            .await?
+            .value;
         ensure!(page.applied >= header.revision, "a stale page tells the revision it shows");
     }
-    bed.store.probe().await?;
-    if !bed.has_store_wide_order() {
-        return Err(Stop::Weaker(
+    harness.store.probe().await?;
+    if !harness.has_store_wide_order() {
+        return Err(CaseError::WeakerGuarantee(
             "revisions have no order in the whole store, so a stale read tells none that it shows",
         ));
     }
     Ok(())
 }
 
-async fn header_reads_agree_with_full_reads(bed: TestStore) -> Result<(), Stop> {
+async fn header_reads_agree_with_full_reads(harness: TestStore) -> Result<(), CaseError> {
     let sizes = [0, 1, 4095, 4096, 4097, 100_000];
     for (at, size) in sizes.iter().enumerate() {
         let item = if at % 2 == 0 {
@@ -180,12 +182,13 @@ async fn header_reads_agree_with_full_reads(bed: TestStore) -> Result<(), Stop> 
         } else {
             put_ttl(&format!("{size}"), pattern(*size), 100)
         };
-        bed.apply(vec![item]).await?;
+        harness.apply(vec![item]).await?;
     }
-    let full = bed.contents().await?;
-    let bare: Vec<_> = full.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
+    let full = harness.contents().await?;
+    let headers_only: Vec<_> =
+        full.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
     for reverse in [false, true] {
-        let mut expected = bare.clone();
+        let mut expected = headers_only.clone();
         if reverse {
             expected.reverse();
         }
@@ -194,15 +197,17 @@ async fn header_reads_agree_with_full_reads(bed: TestStore) -> Result<(), Stop> 
             reverse,
             ..RangeQuery::of(KeyRange::all())
         };
-        ensure_eq!(bed.entries(scan).await?, expected, "a page of headers, reverse: {reverse}");
+        ensure_eq!(harness.entries(scan).await?, expected, "a page of headers, reverse: {reverse}");
     }
     for entry in &full {
         let value = entry.value.as_ref().map(|value| value.len() as u64);
         ensure_eq!(value, Some(entry.header.value_len), "the length of the value of {}", entry.key);
         // Header first, in case a full read warms a cache that the header read would then be answered from; and once more after it.
         for _ in 0..2 {
-            let header =
-                bed.store.read(&entry.key, Projection::Header, Consistency::Linearizable).await?;
+            let header = harness
+                .store
+                .read(&entry.key, Projection::Header, Consistency::Linearizable)
+                .await?;
             ensure_eq!(
                 header,
                 Some(Entry { value: None, ..entry.clone() }),
@@ -210,7 +215,7 @@ async fn header_reads_agree_with_full_reads(bed: TestStore) -> Result<(), Stop> 
                 entry.key
             );
             ensure_eq!(
-                bed.get(entry.key.as_str()).await?,
+                harness.get(entry.key.as_str()).await?,
                 Some(entry.clone()),
                 "the entry of {}",
                 entry.key
@@ -220,73 +225,78 @@ async fn header_reads_agree_with_full_reads(bed: TestStore) -> Result<(), Stop> 
     Ok(())
 }
 
-async fn reads_of_many_keys_keep_the_order_asked_for(bed: TestStore) -> Result<(), Stop> {
-    bed.apply(vec![put("a", "1"), put("b", pattern(5000)), put("é", "3")]).await?;
-    let asked = ["é", "none", "b", "a", "b", "also none", "é"];
-    let read = bed.get_many(&asked).await?;
-    ensure_eq!(read.len(), asked.len(), "an answer for each key");
-    for (key, entry) in asked.iter().zip(read) {
-        ensure_eq!(entry, bed.get(key).await?, "the answer for {key}");
+async fn multi_key_read_preserves_the_requested_order(harness: TestStore) -> Result<(), CaseError> {
+    harness.apply(vec![put("a", "1"), put("b", pattern(5000)), put("é", "3")]).await?;
+    let requested = ["é", "none", "b", "a", "b", "also none", "é"];
+    let read = harness.get_many(&requested).await?;
+    ensure_eq!(read.len(), requested.len(), "an answer for each key");
+    for (key, entry) in requested.iter().zip(read) {
+        ensure_eq!(entry, harness.get(key).await?, "the answer for {key}");
     }
     let all: Vec<_> = (0..1000).map(|number| format!("many-{number:04}")).collect();
-    bed.apply(all.iter().filter(|key| key.ends_with('7')).map(|key| put(key, "x")).collect())
+    harness
+        .apply(all.iter().filter(|key| key.ends_with('7')).map(|key| put(key, "x")).collect())
         .await?;
     let names: Vec<_> = all.iter().rev().map(String::as_str).collect();
-    let found: Vec<_> = bed.get_many(&names).await?.into_iter().flatten().collect();
+    let found: Vec<_> = harness.get_many(&names).await?.into_iter().flatten().collect();
     let expected: Vec<_> = names.iter().copied().filter(|key| key.ends_with('7')).collect();
     ensure_eq!(keys(&found), expected, "the keys that are there, in the order asked for");
     Ok(())
 }
 
-async fn reads_of_many_keys_are_one_snapshot(bed: TestStore) -> Result<(), Stop> {
+async fn multi_key_read_uses_one_snapshot(harness: TestStore) -> Result<(), CaseError> {
     // The writer only ever moves a token from one key to the other: a snapshot holds exactly one.
-    async fn move_token(bed: TestStore, round: u64) -> Result<(), Stop> {
+    async fn move_token(harness: TestStore, round: u64) -> Result<(), CaseError> {
         let (from, to) =
             if round.is_multiple_of(2) { ("left", "right") } else { ("right", "left") };
-        bed.apply(vec![super::test_store::delete(from), put(to, "token")]).await.map(drop)
+        harness.apply(vec![super::test_store::delete(from), put(to, "token")]).await.map(drop)
     }
-    bed.put("left", "token").await?;
-    let mut writing = bed.keep_writing(move_token);
-    while writing.next_look().is_some() {
-        let found = bed.get_many(&["left", "right"]).await?.into_iter().flatten().count();
-        ensure!(found == 1 || !bed.has_common_snapshot(), "{found} tokens in one snapshot");
+    harness.put("left", "token").await?;
+    let mut writer = harness.keep_writing(move_token);
+    while writer.next_check().is_some() {
+        let found = harness.get_many(&["left", "right"]).await?.into_iter().flatten().count();
+        ensure!(found == 1 || !harness.has_common_snapshot(), "{found} tokens in one snapshot");
     }
-    writing.end().await?;
-    let found = bed.get_many(&["left", "right"]).await?.into_iter().flatten().count();
+    writer.stop().await?;
+    let found = harness.get_many(&["left", "right"]).await?.into_iter().flatten().count();
     ensure_eq!(found, 1, "tokens at the end");
-    bed.shown_with_snapshots()
+    harness.snapshot_verdict()
 }
 
-async fn values_in_turn_are_those_of_single_reads(bed: TestStore) -> Result<(), Stop> {
-    bed.apply(vec![
-        put("a", "1"),
-        put("empty", ""),
-        put("large", pattern(70_000)),
-        put("é", "3"),
-        put_ttl("expired", "4", 1),
-    ])
-    .await?;
-    bed.advance(2);
-    let asked = ["é", "a", "none", "empty", "large", "expired", "a"];
+async fn read_each_matches_single_reads(harness: TestStore) -> Result<(), CaseError> {
+    harness
+        .apply(vec![
+            put("a", "1"),
+            put("empty", ""),
+            put("large", pattern(70_000)),
+            put("é", "3"),
+            put_ttl("expired", "4", 1),
+        ])
+        .await?;
+    harness.advance(2);
+    let requested = ["é", "a", "none", "empty", "large", "expired", "a"];
     let mut expected = Vec::new();
-    for key in asked {
-        expected.push(bed.value(key).await?);
+    for key in requested {
+        expected.push(harness.value(key).await?);
     }
-    for wanted in 1..=asked.len() {
-        let mut shown = Vec::new();
-        while shown.len() < wanted {
-            let before = shown.len();
-            let mut show = |value: Option<&Bytes>| {
-                shown.push(value.map(|value| value.to_vec()));
-                shown.len() < wanted
+    for wanted in 1..=requested.len() {
+        let mut visited = Vec::new();
+        while visited.len() < wanted {
+            let before = visited.len();
+            let mut visit = |value: Option<&Bytes>| {
+                visited.push(value.map(|value| value.to_vec()));
+                visited.len() < wanted
             };
-            bed.store.read_each(&asked[before..], Consistency::Linearizable, &mut show).await?;
-            ensure!(shown.len() > before, "no value was shown from key {before} on");
+            harness
+                .store
+                .read_each(&requested[before..], Consistency::Linearizable, &mut visit)
+                .await?;
+            ensure!(visited.len() > before, "no value was shown from key {before} on");
         }
         ensure!(
-            shown == expected[..wanted],
+            visited == expected[..wanted],
             "{} values were shown where {wanted} were wanted, or other ones",
-            shown.len()
+            visited.len()
         );
     }
     Ok(())

@@ -8,24 +8,29 @@ use kvstore_types::{
 };
 
 use super::{
-    Stop,
+    CaseError,
     check::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, key_of, pattern, put, put_ttl},
 };
 
 cases! {
-    restored_entries_are_as_they_were: ["C27", "C24"],
-    what_is_written_after_a_restore_comes_after_it: ["C27", "C13", "C16"],
-    a_restore_stops_where_something_else_was_written: ["C27"],
-    a_repeated_restore_changes_nothing: ["C27"],
-    a_key_that_holds_another_entry_stops_the_whole_restore: ["C27", "C1"],
-    expired_entries_are_restored_as_absent: ["C27", "C17"],
-    entries_from_the_far_future_are_refused: ["C27"],
-    restored_entries_survive_a_reopening: ["C27", "C14"],
+    restore_preserves_values_and_metadata: ["C27", "C24"],
+    writes_after_a_restore_are_ordered_after_it: ["C27", "C13", "C16"],
+    restore_fails_after_another_write: ["C27"],
+    restore_is_idempotent: ["C27"],
+    conflicting_key_fails_the_entire_restore_batch: ["C27", "C1"],
+    expired_entries_are_invisible_after_a_restore: ["C27", "C17"],
+    entries_from_the_far_future_are_rejected: ["C27"],
+    restored_entries_survive_reopening: ["C27", "C14"],
 }
 
-fn item(bed: &TestStore, key: &str, revision: u64, value: Vec<u8>) -> Result<RestoreItem, Stop> {
-    let now = bed.now().as_micros();
+fn item(
+    harness: &TestStore,
+    key: &str,
+    revision: u64,
+    value: Vec<u8>,
+) -> Result<RestoreItem, CaseError> {
+    let now = harness.now().as_micros();
     let header = Header {
         version: revision % 7 + 1,
         revision: Revision(revision),
@@ -40,28 +45,30 @@ fn item(bed: &TestStore, key: &str, revision: u64, value: Vec<u8>) -> Result<Res
 }
 
 async fn restore(
-    bed: &TestStore,
+    harness: &TestStore,
     expected: Revision,
     items: Vec<RestoreItem>,
-) -> Result<RestoreOutcome, Stop> {
-    Ok(bed.store.restore(Arc::new(RestoreBatch::new(expected, items)?)).await?)
+) -> Result<RestoreOutcome, CaseError> {
+    Ok(harness.store.restore(Arc::new(RestoreBatch::new(expected, items)?)).await?)
 }
 
 /// Restores entries that must be taken.
-async fn restored(
-    bed: &TestStore,
+async fn restore_ok(
+    harness: &TestStore,
     expected: Revision,
     items: Vec<RestoreItem>,
-) -> Result<Revision, Stop> {
-    match restore(bed, expected, items).await? {
+) -> Result<Revision, CaseError> {
+    match restore(harness, expected, items).await? {
         RestoreOutcome::Restored { applied } => Ok(applied),
-        other => Err(Stop::Failed(format!("expected the entries to be restored, found {other:?}"))),
+        other => {
+            Err(CaseError::Failed(format!("expected the entries to be restored, found {other:?}")))
+        }
     }
 }
 
 /// What the store holds, as items.
-async fn contents(bed: &TestStore) -> Result<Vec<RestoreItem>, Stop> {
-    let entries = bed.contents().await?.into_iter();
+async fn contents(harness: &TestStore) -> Result<Vec<RestoreItem>, CaseError> {
+    let entries = harness.contents().await?.into_iter();
     let item = |entry: Entry| {
         let value = Value::from_stored(entry.value.unwrap_or_default(), entry.media_type);
         RestoreItem { key: entry.key, header: entry.header, value }
@@ -69,48 +76,49 @@ async fn contents(bed: &TestStore) -> Result<Vec<RestoreItem>, Stop> {
     Ok(entries.map(item).collect())
 }
 
-async fn restored_entries_are_as_they_were(bed: TestStore) -> Result<(), Stop> {
-    let mut expiring = item(&bed, "c", 300, b"soon".to_vec())?;
-    expiring.header.expires_at = Some(bed.now().plus_seconds(1_000));
-    let first = vec![item(&bed, "a", 500, b"1".to_vec())?, item(&bed, "b", 2, pattern(50_000))?];
-    let mut typed = item(&bed, "t", 5, b"{}".to_vec())?;
+async fn restore_preserves_values_and_metadata(harness: TestStore) -> Result<(), CaseError> {
+    let mut expiring = item(&harness, "c", 300, b"soon".to_vec())?;
+    expiring.header.expires_at = Some(harness.now().plus_seconds(1_000));
+    let first =
+        vec![item(&harness, "a", 500, b"1".to_vec())?, item(&harness, "b", 2, pattern(50_000))?];
+    let mut typed = item(&harness, "t", 5, b"{}".to_vec())?;
     typed.value =
         Value::from_stored(typed.value.bytes.clone(), Some(kvstore_types::MediaType::json()));
-    let second = vec![expiring, item(&bed, "d", 4, Vec::new())?, typed];
-    let applied = restored(&bed, Revision(0), first.clone()).await?;
+    let second = vec![expiring, item(&harness, "d", 4, Vec::new())?, typed];
+    let applied = restore_ok(&harness, Revision(0), first.clone()).await?;
     ensure_eq!(applied, Revision(500), "the revision after the first batch");
     ensure_eq!(
-        restored(&bed, applied, second.clone()).await?,
+        restore_ok(&harness, applied, second.clone()).await?,
         Revision(500),
         "the revision after a batch of older entries"
     );
-    ensure_eq!(contents(&bed).await?, [first.clone(), second].concat(), "the contents");
+    ensure_eq!(contents(&harness).await?, [first.clone(), second].concat(), "the contents");
     for item in &first {
         ensure_eq!(
-            bed.header(item.key.as_str()).await?,
+            harness.header(item.key.as_str()).await?,
             Some(item.header),
             "the header of {:?}",
             item.key
         );
     }
-    bed.advance(1_001);
-    ensure_eq!(bed.get("c").await?, None, "the entry that expired since");
+    harness.advance(1_001);
+    ensure_eq!(harness.get("c").await?, None, "the entry that expired since");
     Ok(())
 }
 
-async fn what_is_written_after_a_restore_comes_after_it(bed: TestStore) -> Result<(), Stop> {
+async fn writes_after_a_restore_are_ordered_after_it(harness: TestStore) -> Result<(), CaseError> {
     // Read before: what was known of the key must not be taken for what is there now.
-    ensure_eq!(bed.get("a").await?, None, "the key before");
-    let mut ahead = item(&bed, "a", 40, b"1".to_vec())?;
-    ahead.header.updated_at = bed.now().plus_seconds(60);
+    ensure_eq!(harness.get("a").await?, None, "the key before");
+    let mut ahead = item(&harness, "a", 40, b"1".to_vec())?;
+    ahead.header.updated_at = harness.now().plus_seconds(60);
     let before = ahead.header;
     ensure_eq!(
-        restored(&bed, Revision(0), vec![ahead]).await?,
+        restore_ok(&harness, Revision(0), vec![ahead]).await?,
         Revision(40),
         "the revision after it"
     );
-    ensure_eq!(bed.store.applied_revision(), Revision(40), "the applied revision");
-    let after = bed.put("a", "2").await?;
+    ensure_eq!(harness.store.applied_revision(), Revision(40), "the applied revision");
+    let after = harness.put("a", "2").await?;
     ensure_eq!(after.version, before.version + 1, "the version of an update");
     ensure_eq!(after.created_at, before.created_at, "the creation of an update");
     ensure!(
@@ -128,102 +136,116 @@ async fn what_is_written_after_a_restore_comes_after_it(bed: TestStore) -> Resul
     Ok(())
 }
 
-async fn a_restore_stops_where_something_else_was_written(bed: TestStore) -> Result<(), Stop> {
-    let applied = restored(&bed, Revision(0), vec![item(&bed, "a", 9, b"1".to_vec())?]).await?;
+async fn restore_fails_after_another_write(harness: TestStore) -> Result<(), CaseError> {
+    let applied =
+        restore_ok(&harness, Revision(0), vec![item(&harness, "a", 9, b"1".to_vec())?]).await?;
     for expected in [Revision(0), applied.next()] {
-        let outcome = restore(&bed, expected, vec![item(&bed, "b", 5, b"2".to_vec())?]).await?;
+        let outcome =
+            restore(&harness, expected, vec![item(&harness, "b", 5, b"2".to_vec())?]).await?;
         ensure_eq!(outcome, RestoreOutcome::Moved { applied }, "a batch that expects {expected}");
     }
-    bed.put("other", "x").await?;
-    bed.delete("other").await?;
-    let outcome = restore(&bed, applied, vec![item(&bed, "b", 5, b"2".to_vec())?]).await?;
+    harness.put("other", "x").await?;
+    harness.delete("other").await?;
+    let outcome = restore(&harness, applied, vec![item(&harness, "b", 5, b"2".to_vec())?]).await?;
     ensure!(
         matches!(outcome, RestoreOutcome::Moved { applied: now } if now > applied),
         "a batch after another write: {outcome:?}"
     );
-    ensure_eq!(bed.get("b").await?, None, "what the refused batches held");
+    ensure_eq!(harness.get("b").await?, None, "what the refused batches held");
     Ok(())
 }
 
-async fn a_repeated_restore_changes_nothing(bed: TestStore) -> Result<(), Stop> {
-    let batch = vec![item(&bed, "a", 9, b"1".to_vec())?, item(&bed, "b", 7, b"2".to_vec())?];
-    let applied = restored(&bed, Revision(0), batch.clone()).await?;
-    let before = contents(&bed).await?;
+async fn restore_is_idempotent(harness: TestStore) -> Result<(), CaseError> {
+    let batch =
+        vec![item(&harness, "a", 9, b"1".to_vec())?, item(&harness, "b", 7, b"2".to_vec())?];
+    let applied = restore_ok(&harness, Revision(0), batch.clone()).await?;
+    let before = contents(&harness).await?;
     // Sent again by a caller who does not know what became of it: under the revision of then, and under the one of now.
     for expected in [Revision(0), applied] {
         ensure_eq!(
-            restored(&bed, expected, batch.clone()).await?,
+            restore_ok(&harness, expected, batch.clone()).await?,
             applied,
             "the answer to a repeat that expects {expected}"
         );
     }
     let mut more = batch;
-    more.push(item(&bed, "c", 8, b"3".to_vec())?);
-    ensure_eq!(restored(&bed, applied, more).await?, applied, "the answer where some are there");
-    let after = contents(&bed).await?;
+    more.push(item(&harness, "c", 8, b"3".to_vec())?);
+    ensure_eq!(
+        restore_ok(&harness, applied, more).await?,
+        applied,
+        "the answer where some are there"
+    );
+    let after = contents(&harness).await?;
     ensure_eq!(after.get(..2), Some(&before[..]), "what was there");
     ensure_eq!(after.len(), 3, "entries");
     Ok(())
 }
 
-async fn a_key_that_holds_another_entry_stops_the_whole_restore(
-    bed: TestStore,
-) -> Result<(), Stop> {
-    let there = bed.put("b", "x").await?;
-    let batch = vec![item(&bed, "a", 90, b"1".to_vec())?, item(&bed, "b", 70, b"2".to_vec())?];
-    match restore(&bed, there.revision, batch).await? {
+async fn conflicting_key_fails_the_entire_restore_batch(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let existing = harness.put("b", "x").await?;
+    let batch =
+        vec![item(&harness, "a", 90, b"1".to_vec())?, item(&harness, "b", 70, b"2".to_vec())?];
+    match restore(&harness, existing.revision, batch).await? {
         RestoreOutcome::Occupied(failed) => {
-            let named: Vec<_> =
+            let reported: Vec<_> =
                 failed.iter().map(|failed| (failed.index, failed.current)).collect();
-            ensure_eq!(named, vec![(1, Some(there))], "the items named");
+            ensure_eq!(reported, vec![(1, Some(existing))], "the items named");
         }
         other => {
-            return Err(Stop::Failed(format!("expected the key to be occupied, found {other:?}")));
+            return Err(CaseError::Failed(format!(
+                "expected the key to be occupied, found {other:?}"
+            )));
         }
     }
-    ensure_eq!(bed.get("a").await?, None, "the other entry of the batch");
-    ensure_eq!(bed.store.applied_revision(), there.revision, "the applied revision");
+    ensure_eq!(harness.get("a").await?, None, "the other entry of the batch");
+    ensure_eq!(harness.store.applied_revision(), existing.revision, "the applied revision");
     Ok(())
 }
 
-async fn expired_entries_are_restored_as_absent(bed: TestStore) -> Result<(), Stop> {
-    let mut gone = item(&bed, "gone", 90, pattern(5_000))?;
-    gone.header.expires_at = Some(Timestamp::from_micros(bed.now().as_micros() - 1));
-    let batch = vec![gone, item(&bed, "there", 70, b"2".to_vec())?];
-    let applied = restored(&bed, Revision(0), batch.clone()).await?;
+async fn expired_entries_are_invisible_after_a_restore(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let mut expired = item(&harness, "gone", 90, pattern(5_000))?;
+    expired.header.expires_at = Some(Timestamp::from_micros(harness.now().as_micros() - 1));
+    let batch = vec![expired, item(&harness, "there", 70, b"2".to_vec())?];
+    let applied = restore_ok(&harness, Revision(0), batch.clone()).await?;
     ensure_eq!(applied, Revision(90), "the revision of an entry that nobody sees counts too");
-    ensure_eq!(super::test_store::keys(&bed.contents().await?), vec!["there"], "the keys");
+    ensure_eq!(super::test_store::keys(&harness.contents().await?), vec!["there"], "the keys");
     ensure_eq!(
-        restored(&bed, Revision(0), batch).await?,
+        restore_ok(&harness, Revision(0), batch).await?,
         applied,
         "the answer to a repeat, reclaimed or not"
     );
-    let anew = bed.apply(vec![put_ttl("gone", "new", 100)]).await?;
-    ensure!(anew.revision > applied, "a new life comes after the old one: {anew:?}");
+    let recreated = harness.apply(vec![put_ttl("gone", "new", 100)]).await?;
+    ensure!(recreated.revision > applied, "a new life comes after the old one: {recreated:?}");
     ensure_eq!(
-        anew.items[0].header.map(|header| header.version),
+        recreated.items[0].header.map(|header| header.version),
         Some(1),
         "the version of a new life"
     );
     Ok(())
 }
 
-async fn entries_from_the_far_future_are_refused(bed: TestStore) -> Result<(), Stop> {
-    let mut ahead = item(&bed, "b", 3, b"1".to_vec())?;
-    ahead.header.updated_at = bed.now().plus_seconds(CLOCK_JUMP_SECONDS_MAX + 60);
+async fn entries_from_the_far_future_are_rejected(harness: TestStore) -> Result<(), CaseError> {
+    let mut ahead = item(&harness, "b", 3, b"1".to_vec())?;
+    ahead.header.updated_at = harness.now().plus_seconds(CLOCK_JUMP_SECONDS_MAX + 60);
     let outcome =
-        restore(&bed, Revision(0), vec![item(&bed, "a", 2, b"1".to_vec())?, ahead]).await?;
+        restore(&harness, Revision(0), vec![item(&harness, "a", 2, b"1".to_vec())?, ahead]).await?;
     ensure_eq!(outcome, RestoreOutcome::Ahead(vec![1]), "the outcome");
-    ensure_eq!(bed.contents().await?.len(), 0, "entries");
+    ensure_eq!(harness.contents().await?.len(), 0, "entries");
     Ok(())
 }
 
-async fn restored_entries_survive_a_reopening(bed: TestStore) -> Result<(), Stop> {
-    let batch = vec![item(&bed, "a", 90, pattern(5_000))?, item(&bed, "b", 70, b"2".to_vec())?];
-    restored(&bed, Revision(0), batch.clone()).await?;
-    let bed = bed.reopen().await?;
-    ensure_eq!(contents(&bed).await?, batch, "the contents");
-    let deleted = super::test_store::applied(bed.write(vec![delete("a"), put("c", "3")]).await?)?;
+async fn restored_entries_survive_reopening(harness: TestStore) -> Result<(), CaseError> {
+    let batch =
+        vec![item(&harness, "a", 90, pattern(5_000))?, item(&harness, "b", 70, b"2".to_vec())?];
+    restore_ok(&harness, Revision(0), batch.clone()).await?;
+    let harness = harness.reopen().await?;
+    ensure_eq!(contents(&harness).await?, batch, "the contents");
+    let deleted =
+        super::test_store::applied(harness.write(vec![delete("a"), put("c", "3")]).await?)?;
     ensure!(deleted.revision > Revision(90), "revisions go on: {deleted:?}");
     Ok(())
 }

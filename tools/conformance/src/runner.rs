@@ -5,14 +5,17 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 
-use super::{Case, Factory, Report, Ruling, Stop, Verdict, cases, test_store::TestStore};
+use super::{
+    Case, CaseError, CaseResult, CaseVerdict, ConformanceReport, Factory, cases,
+    test_store::TestStore,
+};
 
 /// A case that takes longer hangs: the slowest takes some seconds on a busy machine.
 pub(super) const CASE_SECONDS_MAX: u64 = 120;
-const CASES_AT_ONCE: usize = 4;
+const CONCURRENT_CASES: usize = 4;
 
 /// Runs every case.
-pub async fn run_all(factory: Factory<'_>) -> Report {
+pub async fn run_all(factory: Factory<'_>) -> ConformanceReport {
     run(factory, cases()).await
 }
 
@@ -20,47 +23,51 @@ pub async fn run_all(factory: Factory<'_>) -> Report {
 ///
 /// # Errors
 /// A name that no case has.
-pub async fn run_named(factory: Factory<'_>, names: &[&str]) -> Result<Report, Stop> {
+pub async fn run_named(
+    factory: Factory<'_>,
+    names: &[&str],
+) -> Result<ConformanceReport, CaseError> {
     let chosen: Vec<_> = cases().into_iter().filter(|case| names.contains(&case.name)).collect();
     if chosen.len() == names.len() {
         Ok(run(factory, chosen).await)
     } else {
-        Err(Stop::Failed(format!("unknown cases in {names:?}")))
+        Err(CaseError::Failed(format!("unknown cases in {names:?}")))
     }
 }
 
-async fn run(factory: Factory<'_>, cases: Vec<Case>) -> Report {
+async fn run(factory: Factory<'_>, cases: Vec<Case>) -> ConformanceReport {
     let backend = factory().name().to_owned();
-    let rulings = stream::iter(cases)
-        .map(|case| judge(factory, case))
-        .buffered(CASES_AT_ONCE)
+    let results = stream::iter(cases)
+        .map(|case| run_case(factory, case))
+        .buffered(CONCURRENT_CASES)
         .collect()
         .await;
-    Report { backend, rulings }
+    ConformanceReport { backend, results }
 }
 
-async fn judge(factory: Factory<'_>, case: Case) -> Ruling {
+async fn run_case(factory: Factory<'_>, case: Case) -> CaseResult {
     let fixture = factory();
-    let used = Arc::clone(&fixture);
-    let mut verdict = ruled(async move { (case.run)(TestStore::on(used).await?).await }).await;
-    if let Err(Stop::Failed(why)) = fixture.close().await {
-        verdict = Verdict::Failed(format!("its data could not be removed: {why}"));
+    let case_fixture = Arc::clone(&fixture);
+    let mut verdict =
+        run_with_timeout(async move { (case.run)(TestStore::on(case_fixture).await?).await }).await;
+    if let Err(CaseError::Failed(reason)) = fixture.close().await {
+        verdict = CaseVerdict::Failed(format!("its data could not be removed: {reason}"));
     }
-    Ruling::of(&case, verdict)
+    CaseResult::of(&case, verdict)
 }
 
 /// Awaits a case in a task of its own.
-pub(super) async fn ruled(
-    case: impl Future<Output = Result<(), Stop>> + Send + 'static,
-) -> Verdict {
+pub(super) async fn run_with_timeout(
+    case: impl Future<Output = Result<(), CaseError>> + Send + 'static,
+) -> CaseVerdict {
     let task = tokio::spawn(case);
     let abort = task.abort_handle();
     match tokio::time::timeout(Duration::from_secs(CASE_SECONDS_MAX), task).await {
         Ok(Ok(result)) => result.into(),
-        Ok(Err(error)) => Verdict::Failed(error.to_string()),
+        Ok(Err(error)) => CaseVerdict::Failed(error.to_string()),
         Err(_) => {
             abort.abort();
-            Verdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
+            CaseVerdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
         }
     }
 }

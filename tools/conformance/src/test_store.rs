@@ -16,7 +16,7 @@ use kvstore_types::{
 };
 use tokio::task::JoinHandle;
 
-use super::{Fixture, Stop};
+use super::{CaseError, Fixture};
 use kvstore_storage::{Checkpoint, Clock, Store};
 
 /// A store under test.
@@ -27,18 +27,18 @@ pub(super) struct TestStore {
 }
 
 impl TestStore {
-    pub(super) async fn on(fixture: Arc<dyn Fixture>) -> Result<Self, Stop> {
+    pub(super) async fn on(fixture: Arc<dyn Fixture>) -> Result<Self, CaseError> {
         let store = fixture.store().await?;
         Ok(Self { fixture, store })
     }
 
     /// The same data after a shutdown and an opening.
-    pub(super) async fn reopen(self) -> Result<Self, Stop> {
-        self.reopen_if_kept().await?.ok_or(Stop::Skipped("the backend keeps nothing"))
+    pub(super) async fn reopen(self) -> Result<Self, CaseError> {
+        self.reopen_if_persistent().await?.ok_or(CaseError::Skipped("the backend keeps nothing"))
     }
 
     /// The same, for cases that have something to check on a backend that keeps nothing too.
-    pub(super) async fn reopen_if_kept(self) -> Result<Option<Self>, Stop> {
+    pub(super) async fn reopen_if_persistent(self) -> Result<Option<Self>, CaseError> {
         let Self { fixture, store } = self;
         // The old handle must go first: a backend locks its data.
         drop(store);
@@ -46,27 +46,31 @@ impl TestStore {
     }
 
     /// The same data after a crash.
-    pub(super) async fn crash(&self) -> Result<Self, Stop> {
+    pub(super) async fn crash(&self) -> Result<Self, CaseError> {
         let store = self
             .fixture
             .crash()
             .await?
-            .ok_or(Stop::Skipped("the fixture can't crash its store"))?;
+            .ok_or(CaseError::Skipped("the fixture can't crash its store"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
     /// Another node on the same data.
-    pub(super) async fn second(&self) -> Result<Self, Stop> {
-        let store = self.fixture.second().await?.ok_or(Stop::Skipped("one node owns the data"))?;
+    pub(super) async fn second_node(&self) -> Result<Self, CaseError> {
+        let store = self
+            .fixture
+            .second_node()
+            .await?
+            .ok_or(CaseError::Skipped("one node owns the data"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
     /// What a case ends with that showed a weaker form where reads of several keys show no common moment.
-    pub(super) fn shown_with_snapshots(&self) -> Result<(), Stop> {
+    pub(super) fn snapshot_verdict(&self) -> Result<(), CaseError> {
         if self.store.capabilities().common_snapshot {
             return Ok(());
         }
-        Err(Stop::Weaker("a batch may be seen in part while it is being committed"))
+        Err(CaseError::WeakerGuarantee("a batch may be seen in part while it is being committed"))
     }
 
     /// Whether reads of several keys show one moment.
@@ -80,12 +84,12 @@ impl TestStore {
     }
 
     /// A store from a checkpoint.
-    pub(super) async fn copy(&self, checkpoint: Checkpoint) -> Result<Self, Stop> {
+    pub(super) async fn open_checkpoint(&self, checkpoint: Checkpoint) -> Result<Self, CaseError> {
         let store = self
             .fixture
-            .copy(checkpoint)
+            .open_checkpoint(checkpoint)
             .await?
-            .ok_or(Stop::Skipped("the fixture can't open a checkpoint"))?;
+            .ok_or(CaseError::Skipped("the fixture can't open a checkpoint"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
@@ -101,11 +105,11 @@ impl TestStore {
         self.fixture.clock().advance(Duration::from_secs(seconds));
     }
 
-    pub(super) fn turn_back(&self, seconds: i64) {
+    pub(super) fn rewind_clock(&self, seconds: i64) {
         self.set_clock(Timestamp::from_micros(self.now().as_micros() - seconds * 1_000_000));
     }
 
-    pub(super) async fn write(&self, items: Vec<Item>) -> Result<Outcome, Stop> {
+    pub(super) async fn write(&self, items: Vec<Item>) -> Result<Outcome, CaseError> {
         Ok(self.store.write(batch(items, None)?).await?)
     }
 
@@ -113,54 +117,58 @@ impl TestStore {
         &self,
         items: Vec<Item>,
         idempotency: &str,
-    ) -> Result<Outcome, Stop> {
+    ) -> Result<Outcome, CaseError> {
         Ok(self.store.write(batch(items, Some(idempotency))?).await?)
     }
 
     /// Writes items that must be applied.
-    pub(super) async fn apply(&self, items: Vec<Item>) -> Result<Applied, Stop> {
+    pub(super) async fn apply(&self, items: Vec<Item>) -> Result<Applied, CaseError> {
         applied(self.write(items).await?)
     }
 
-    pub(super) async fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> Result<Header, Stop> {
+    pub(super) async fn put(
+        &self,
+        key: &str,
+        value: impl Into<Vec<u8>>,
+    ) -> Result<Header, CaseError> {
         let applied = self.apply(vec![put(key, value)]).await?;
         applied
             .items
             .first()
             .and_then(|item| item.header)
-            .ok_or_else(|| Stop::Failed(format!("a put of {key:?} gave no header")))
+            .ok_or_else(|| CaseError::Failed(format!("a put of {key:?} gave no header")))
     }
 
-    pub(super) async fn delete(&self, key: &str) -> Result<Outcome, Stop> {
+    pub(super) async fn delete(&self, key: &str) -> Result<Outcome, CaseError> {
         self.write(vec![delete(key)]).await
     }
 
-    pub(super) async fn get(&self, key: &str) -> Result<Option<Entry>, Stop> {
-        let_others_run().await;
+    pub(super) async fn get(&self, key: &str) -> Result<Option<Entry>, CaseError> {
+        yield_to_writers().await;
         Ok(self.store.read(&key_of(key)?, Projection::Full, Consistency::Linearizable).await?)
     }
 
-    pub(super) async fn value(&self, key: &str) -> Result<Option<Vec<u8>>, Stop> {
+    pub(super) async fn value(&self, key: &str) -> Result<Option<Vec<u8>>, CaseError> {
         Ok(self.get(key).await?.and_then(|entry| entry.value).map(|value| value.to_vec()))
     }
 
-    pub(super) async fn header(&self, key: &str) -> Result<Option<Header>, Stop> {
+    pub(super) async fn header(&self, key: &str) -> Result<Option<Header>, CaseError> {
         Ok(self.get(key).await?.map(|entry| entry.header))
     }
 
-    pub(super) async fn get_many(&self, keys: &[&str]) -> Result<Vec<Option<Entry>>, Stop> {
-        let_others_run().await;
+    pub(super) async fn get_many(&self, keys: &[&str]) -> Result<Vec<Option<Entry>>, CaseError> {
+        yield_to_writers().await;
         let keys = keys.iter().map(|key| key_of(key)).collect::<Result<Vec<_>, _>>()?;
         Ok(self.store.read_many(&keys, Consistency::Linearizable).await?.value)
     }
 
-    pub(super) async fn read_range(&self, scan: &RangeQuery) -> Result<Page, Stop> {
-        let_others_run().await;
+    pub(super) async fn read_range(&self, scan: &RangeQuery) -> Result<Page, CaseError> {
+        yield_to_writers().await;
         Ok(self.store.read_range(scan, Consistency::Linearizable).await?.value)
     }
 
     /// Follows `next` to the end of the range. The pages must get on: a cursor that stands still is a failure.
-    pub(super) async fn pages(&self, mut scan: RangeQuery) -> Result<Vec<Page>, Stop> {
+    pub(super) async fn pages(&self, mut scan: RangeQuery) -> Result<Vec<Page>, CaseError> {
         let mut pages = Vec::new();
         loop {
             let page = self.read_range(&scan).await?;
@@ -172,7 +180,7 @@ impl TestStore {
                 .as_ref()
                 .is_none_or(|last| if scan.reverse { next < *last } else { next > *last });
             if !moved {
-                return Err(Stop::Failed(format!(
+                return Err(CaseError::Failed(format!(
                     "the cursor went from {:?} to {next:?}, reverse: {}",
                     scan.after, scan.reverse
                 )));
@@ -182,76 +190,77 @@ impl TestStore {
     }
 
     /// All entries of a scan, page by page.
-    pub(super) async fn entries(&self, scan: RangeQuery) -> Result<Vec<Entry>, Stop> {
+    pub(super) async fn entries(&self, scan: RangeQuery) -> Result<Vec<Entry>, CaseError> {
         Ok(self.pages(scan).await?.into_iter().flat_map(|page| page.entries).collect())
     }
 
     /// All that the store holds, in order.
-    pub(super) async fn contents(&self) -> Result<Vec<Entry>, Stop> {
+    pub(super) async fn contents(&self) -> Result<Vec<Entry>, CaseError> {
         self.entries(RangeQuery::of(KeyRange::all())).await
     }
 
     /// Starts a writer that goes on from round to round while a case looks.
-    pub(super) fn keep_writing<W>(&self, write: fn(Self, u64) -> W) -> Writing
+    pub(super) fn keep_writing<W>(&self, write: fn(Self, u64) -> W) -> BackgroundWriter
     where
-        W: Future<Output = Result<(), Stop>> + Send + 'static,
+        W: Future<Output = Result<(), CaseError>> + Send + 'static,
     {
-        let (rounds, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (rounds, is_stopped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let writer = tokio::spawn({
-            let (bed, rounds, over) = (self.clone(), Arc::clone(&rounds), Arc::clone(&over));
+            let (harness, rounds, is_stopped) =
+                (self.clone(), Arc::clone(&rounds), Arc::clone(&is_stopped));
             async move {
-                while !over.load(Ordering::SeqCst) {
-                    write(bed.clone(), rounds.fetch_add(1, Ordering::SeqCst)).await?;
+                while !is_stopped.load(Ordering::SeqCst) {
+                    write(harness.clone(), rounds.fetch_add(1, Ordering::SeqCst)).await?;
                 }
                 Ok(())
             }
         });
-        Writing { writer: Some(writer), rounds, over, looks: 0 }
+        BackgroundWriter { writer: Some(writer), rounds, is_stopped, checks: 0 }
     }
 
     /// Runs as many tasks as asked for at once, each with its number, and gives their answers in that order.
-    pub(super) async fn race<T, F, R>(&self, tasks: usize, run: F) -> Result<Vec<T>, Stop>
+    pub(super) async fn race<T, F, R>(&self, tasks: usize, run: F) -> Result<Vec<T>, CaseError>
     where
         T: Send + 'static,
         F: Fn(Self, usize) -> R,
-        R: Future<Output = Result<T, Stop>> + Send + 'static,
+        R: Future<Output = Result<T, CaseError>> + Send + 'static,
     {
         let running: Vec<_> =
             (0..tasks).map(|number| tokio::spawn(run(self.clone(), number))).collect();
-        let mut answers = Vec::with_capacity(tasks);
+        let mut results = Vec::with_capacity(tasks);
         for task in running {
-            answers.push(joined(task).await?);
+            results.push(joined(task).await?);
         }
-        Ok(answers)
+        Ok(results)
     }
 }
 
 /// A read may be answered without ever waiting. A loop of such reads would keep the writers it waits for from running at all.
-async fn let_others_run() {
+async fn yield_to_writers() {
     tokio::task::yield_now().await;
 }
 
 /// A writer that goes on until it is ended, or dropped by a case that failed.
-pub(super) struct Writing {
-    writer: Option<JoinHandle<Result<(), Stop>>>,
+pub(super) struct BackgroundWriter {
+    writer: Option<JoinHandle<Result<(), CaseError>>>,
     rounds: Arc<AtomicU64>,
-    over: Arc<AtomicBool>,
-    looks: u64,
+    is_stopped: Arc<AtomicBool>,
+    checks: u64,
 }
 
-impl Writing {
+impl BackgroundWriter {
     /// The number of the next look; `None` once there were enough looks, and enough rounds between them for the looks to mean
     /// something, or the writer failed.
-    pub(super) fn next_look(&mut self) -> Option<u64> {
-        const LEAST: u64 = 200;
-        let enough = self.looks >= LEAST && self.rounds.load(Ordering::SeqCst) >= LEAST;
+    pub(super) fn next_check(&mut self) -> Option<u64> {
+        const MIN_COUNT: u64 = 200;
+        let enough = self.checks >= MIN_COUNT && self.rounds.load(Ordering::SeqCst) >= MIN_COUNT;
         let writes = self.writer.as_ref().is_some_and(|writer| !writer.is_finished());
-        self.looks += 1;
-        (writes && !enough).then_some(self.looks)
+        self.checks += 1;
+        (writes && !enough).then_some(self.checks)
     }
 
-    pub(super) async fn end(mut self) -> Result<(), Stop> {
-        self.over.store(true, Ordering::SeqCst);
+    pub(super) async fn stop(mut self) -> Result<(), CaseError> {
+        self.is_stopped.store(true, Ordering::SeqCst);
         match self.writer.take() {
             Some(writer) => joined(writer).await,
             None => Ok(()),
@@ -259,17 +268,17 @@ impl Writing {
     }
 }
 
-impl Drop for Writing {
+impl Drop for BackgroundWriter {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::SeqCst);
+        self.is_stopped.store(true, Ordering::SeqCst);
     }
 }
 
-pub(super) async fn joined<T>(task: JoinHandle<Result<T, Stop>>) -> Result<T, Stop> {
-    task.await.map_err(|error| Stop::Failed(format!("a task of the case ended: {error}")))?
+pub(super) async fn joined<T>(task: JoinHandle<Result<T, CaseError>>) -> Result<T, CaseError> {
+    task.await.map_err(|error| CaseError::Failed(format!("a task of the case ended: {error}")))?
 }
 
-pub(super) fn key_of(text: &str) -> Result<Key, Stop> {
+pub(super) fn key_of(text: &str) -> Result<Key, CaseError> {
     Ok(Key::new(text)?)
 }
 
@@ -318,22 +327,27 @@ pub(super) fn if_present(item: Item) -> Item {
     when(Condition::Present, item)
 }
 
-pub(super) fn batch(items: Vec<Item>, idempotency: Option<&str>) -> Result<Arc<WriteBatch>, Stop> {
+pub(super) fn batch(
+    items: Vec<Item>,
+    idempotency: Option<&str>,
+) -> Result<Arc<WriteBatch>, CaseError> {
     let idempotency = idempotency.map(IdempotencyKey::new).transpose()?;
     Ok(Arc::new(WriteBatch::new(items, idempotency)?))
 }
 
-pub(super) fn applied(outcome: Outcome) -> Result<Applied, Stop> {
+pub(super) fn applied(outcome: Outcome) -> Result<Applied, CaseError> {
     match outcome {
         Outcome::Applied(applied) => Ok(applied),
-        other => Err(Stop::Failed(format!("expected the batch to be applied, found {other:?}"))),
+        other => {
+            Err(CaseError::Failed(format!("expected the batch to be applied, found {other:?}")))
+        }
     }
 }
 
-pub(super) fn refused(outcome: Outcome) -> Result<Vec<FailedCondition>, Stop> {
+pub(super) fn failed_conditions(outcome: Outcome) -> Result<Vec<FailedCondition>, CaseError> {
     match outcome {
         Outcome::ConditionFailed(failed) => Ok(failed),
-        other => Err(Stop::Failed(format!("expected a failed condition, found {other:?}"))),
+        other => Err(CaseError::Failed(format!("expected a failed condition, found {other:?}"))),
     }
 }
 

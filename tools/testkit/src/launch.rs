@@ -34,12 +34,12 @@ impl Launch {
     ///
     /// # Errors
     /// No port is free.
-    pub fn new(binary: &Path, folder: &Path, name: &str) -> Result<Self> {
+    pub fn new(binary: &Path, dir: &Path, name: &str) -> Result<Self> {
         Ok(Self {
             binary: binary.to_owned(),
-            log: folder.join(format!("{name}.log")),
+            log: dir.join(format!("{name}.log")),
             port: free_port()?,
-            data_dir: folder.join(name),
+            data_dir: dir.join(name),
             wrapper: Vec::new(),
             environment: BTreeMap::new(),
         })
@@ -62,11 +62,11 @@ impl Launch {
     /// # Errors
     /// The log can't be written, or the program can't be executed.
     pub fn start(&self) -> Result<Process> {
-        let mut words =
+        let mut arguments =
             self.wrapper.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
-        let mut command = isolated(words.next().unwrap_or_default());
+        let mut command = isolated(arguments.next().unwrap_or_default());
         command
-            .args(words)
+            .args(arguments)
             .args(["serve", "--listen", &format!("127.0.0.1:{}", self.port), "--data-dir"])
             .arg(&self.data_dir);
         command.envs(&self.environment);
@@ -75,9 +75,9 @@ impl Launch {
 
     /// A client command of the same binary for this server.
     #[must_use]
-    pub fn client(&self, verb: &str) -> Command {
+    pub fn client(&self, subcommand: &str) -> Command {
         let mut command = self.command();
-        command.args([verb, "--url", &self.url()]);
+        command.args([subcommand, "--url", &self.url()]);
         command
     }
 

@@ -6,7 +6,6 @@
 
 mod cache;
 mod certificates;
-mod guard;
 mod launch;
 mod nginx;
 mod object_storage;
@@ -16,17 +15,18 @@ mod process;
 mod prometheus;
 mod proxy;
 mod redis;
+mod supervisor;
 mod wait;
 
-pub use certificates::{Authority, Issued};
-pub use guard::Signal;
+pub use certificates::{ServerCertificate, TestCa};
 pub use launch::Launch;
 pub use nginx::Nginx;
-pub use object_storage::{Answer, Moto, Request, StorageProxy, Treatment};
+pub use object_storage::{MockResponse, Moto, ProxyAction, Request, StorageProxy};
 pub use pgbouncer::{PgBouncer, PoolMode};
-pub use postgres::{Postgres, PostgresOptions, Syncing};
+pub use postgres::{Postgres, PostgresOptions, SyncMode};
 pub use process::{Process, reap};
 pub use prometheus::Prometheus;
 pub use proxy::{Direction, Flow, Proxy};
 pub use redis::Redis;
+pub use supervisor::Signal;
 pub use wait::{free_port, free_ports, pause, wait_until};

@@ -5,17 +5,17 @@ use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 use anyhow::{Result, bail};
 
 use crate::{
-    certificates::Issued,
-    guard::Guarded,
+    certificates::ServerCertificate,
+    supervisor::SupervisedServer,
     wait::{free_port, wait_until},
 };
 
-const START_MAX: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running proxy.
 #[derive(Debug)]
 pub struct Nginx {
-    _server: Guarded,
+    _server: SupervisedServer,
     port: u16,
 }
 
@@ -24,12 +24,12 @@ impl Nginx {
     ///
     /// # Errors
     /// nginx is not installed or does not start.
-    pub fn start(upstream: &str, issued: &Issued) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvstore-nginx-").tempdir()?.keep();
+    pub fn start(upstream: &str, certificate: &ServerCertificate) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("kvstore-nginx-").tempdir()?.keep();
         let port = free_port()?;
-        fs::write(folder.join("certificate.pem"), &issued.certificate)?;
-        fs::write(folder.join("key.pem"), &issued.key)?;
-        let file = folder.join("nginx.conf");
+        fs::write(dir.join("certificate.pem"), &certificate.certificate)?;
+        fs::write(dir.join("key.pem"), &certificate.key)?;
+        let file = dir.join("nginx.conf");
         let settings = format!(
             "daemon off; pid nginx.pid; error_log stderr;\nevents {{}}\n\
              http {{\n  access_log off; client_body_temp_path body; proxy_temp_path proxy;\n\
@@ -39,7 +39,7 @@ impl Nginx {
              location /store/ {{ proxy_pass {upstream}/; proxy_http_version 1.1; proxy_set_header Host $http_host; }}\n  }}\n}}\n"
         );
         fs::write(&file, settings)?;
-        let log = folder.join("log");
+        let log = dir.join("log");
         let program = ["/usr/sbin/nginx", "/usr/bin/nginx"]
             .map(PathBuf::from)
             .into_iter()
@@ -47,14 +47,14 @@ impl Nginx {
         let Some(program) = program else {
             bail!("nginx is missing: scripts/install-deps.sh test installs it")
         };
-        let arguments = [&program, &PathBuf::from("-p"), &folder, &PathBuf::from("-c"), &file];
+        let arguments = [&program, &PathBuf::from("-p"), &dir, &PathBuf::from("-c"), &file];
         let command: Vec<_> =
             arguments.iter().map(|argument| argument.display().to_string()).collect();
-        let server = Guarded::start(&command, "TERM", &folder, &log)?;
+        let server = SupervisedServer::start(&command, "TERM", &dir, &log)?;
         let mut up = false;
-        wait_until("an answer of nginx", START_MAX, || {
+        wait_until("an answer of nginx", STARTUP_TIMEOUT, || {
             up = TcpStream::connect(("127.0.0.1", port)).is_ok();
-            Ok(up || server.has_ended())
+            Ok(up || server.has_exited())
         })?;
         if !up {
             bail!("nginx does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());

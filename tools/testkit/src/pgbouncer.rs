@@ -5,12 +5,12 @@ use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 use anyhow::{Result, bail};
 
 use crate::{
-    guard::Guarded,
-    postgres::{as_user, give_to_user},
+    postgres::{chown_to_postgres, run_as_postgres_prefix},
+    supervisor::SupervisedServer,
     wait::{free_port, wait_until},
 };
 
-const START_MAX: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When a client gives its server connection back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum PoolMode {
 /// A running pooler. Whoever connects is the superuser.
 #[derive(Debug)]
 pub struct PgBouncer {
-    _server: Guarded,
+    _server: SupervisedServer,
     port: u16,
 }
 
@@ -34,7 +34,7 @@ impl PgBouncer {
     /// # Errors
     /// PgBouncer is not installed or does not start.
     pub fn start(postgres: u16, mode: PoolMode, connections: u16) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvstore-pgbouncer-").tempdir()?.keep();
+        let dir = tempfile::Builder::new().prefix("kvstore-pgbouncer-").tempdir()?.keep();
         let port = free_port()?;
         let mode = match mode {
             PoolMode::Session => "session",
@@ -45,19 +45,19 @@ impl PgBouncer {
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
              pool_mode = {mode}\ndefault_pool_size = {connections}\nmax_client_conn = 1000\nserver_round_robin = 1\nserver_idle_timeout = 5\n"
         );
-        let file = folder.join("pgbouncer.ini");
+        let file = dir.join("pgbouncer.ini");
         fs::write(&file, settings)?;
-        give_to_user(&folder)?;
-        let log = folder.join("log");
-        let command: Vec<_> = as_user()?
+        chown_to_postgres(&dir)?;
+        let log = dir.join("log");
+        let command: Vec<_> = run_as_postgres_prefix()?
             .into_iter()
             .chain([binary()?.display().to_string(), file.display().to_string()])
             .collect();
-        let server = Guarded::start(&command, "INT", &folder, &log)?;
+        let server = SupervisedServer::start(&command, "INT", &dir, &log)?;
         let mut up = false;
-        wait_until("an answer of PgBouncer", START_MAX, || {
+        wait_until("an answer of PgBouncer", STARTUP_TIMEOUT, || {
             up = TcpStream::connect(("127.0.0.1", port)).is_ok();
-            Ok(up || server.has_ended())
+            Ok(up || server.has_exited())
         })?;
         if !up {
             bail!(

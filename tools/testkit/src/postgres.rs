@@ -15,20 +15,20 @@ use anyhow::{Context, Result, bail};
 use rustix::process::geteuid;
 
 use crate::{
-    cache::cache,
-    certificates::Issued,
-    guard::{Guarded, Signal},
+    cache::cache_dir,
+    certificates::ServerCertificate,
+    supervisor::{Signal, SupervisedServer},
     wait::{free_port, wait_until},
 };
 
 /// How long a start may take, recovery after a crash included.
-const START_MAX: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// PostgreSQL refuses to run as root, so root starts it as this user, whom Debian's package makes.
 const USER: &str = "postgres";
 
 /// Whether commits wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Syncing {
+pub enum SyncMode {
     /// As in production: for what is measured, and for what is killed.
     On,
     /// Much faster, and enough where nothing crashes.
@@ -40,20 +40,20 @@ pub enum Syncing {
 #[derive(Debug, Clone, Default)]
 pub struct PostgresOptions {
     /// Whether commits wait for the disk.
-    pub syncing: Syncing,
+    pub sync_mode: SyncMode,
     /// More settings of `postgresql.conf`, such as `("max_connections", "20")`.
     pub settings: Vec<(String, String)>,
     /// The server's certificate; without one it takes no TLS.
-    pub certificate: Option<Issued>,
+    pub certificate: Option<ServerCertificate>,
 }
 
 /// A running cluster. Its superuser is `postgres`; over TCP a role named `guarded` needs its password, every other role needs none.
 #[derive(Debug)]
 pub struct Postgres {
-    folder: PathBuf,
+    dir: PathBuf,
     port: u16,
     options: PostgresOptions,
-    server: Mutex<Option<Guarded>>,
+    server: Mutex<Option<SupervisedServer>>,
     databases: AtomicU32,
 }
 
@@ -63,25 +63,25 @@ impl Postgres {
     /// # Errors
     /// PostgreSQL is not installed or does not start; the error shows what it printed.
     pub fn start(options: PostgresOptions) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
-        give_to_user(folder.path())?;
-        let data = folder.path().join("data");
-        make_files(&data)?;
+        let dir = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
+        chown_to_postgres(dir.path())?;
+        let data = dir.path().join("data");
+        init_data_dir(&data)?;
         let access = "local all all trust\nhost all guarded all scram-sha-256\nhost all all 127.0.0.1/32 trust\n";
         fs::write(data.join("pg_hba.conf"), access)?;
-        if let Some(issued) = &options.certificate {
-            let (_, key) = issued.write_to(&data)?;
-            give_to_user(&key)?;
+        if let Some(certificate) = &options.certificate {
+            let (_, key) = certificate.write_to(&data)?;
+            chown_to_postgres(&key)?;
         }
         // From here on the guard removes the folder.
         let cluster = Self {
-            folder: folder.keep(),
+            dir: dir.keep(),
             port: free_port()?,
             options,
             server: Mutex::new(None),
             databases: AtomicU32::new(0),
         };
-        cluster.start_again()?;
+        cluster.restart()?;
         Ok(cluster)
     }
 
@@ -91,22 +91,22 @@ impl Postgres {
     /// Either does not start, or there is no room for the copy.
     pub fn copy(&self) -> Result<Self> {
         self.stop()?;
-        let folder = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
-        give_to_user(folder.path())?;
+        let dir = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
+        chown_to_postgres(dir.path())?;
         let mut copy = as_postgres(Path::new("cp"))?;
-        copy.arg("-a").arg(self.folder.join("data")).arg(folder.path());
-        succeeded("cp", copy.output()?)?;
-        self.start_again()?;
+        copy.arg("-a").arg(self.dir.join("data")).arg(dir.path());
+        checked_stdout("cp", copy.output()?)?;
+        self.restart()?;
         let (options, databases) =
             (self.options.clone(), AtomicU32::new(self.databases.load(Ordering::Relaxed)));
         let copy = Self {
-            folder: folder.keep(),
+            dir: dir.keep(),
             port: free_port()?,
             options,
             server: Mutex::new(None),
             databases,
         };
-        copy.start_again()?;
+        copy.restart()?;
         Ok(copy)
     }
 
@@ -130,28 +130,30 @@ impl Postgres {
     ///
     /// # Errors
     /// It does not start.
-    pub fn start_again(&self) -> Result<()> {
+    pub fn restart(&self) -> Result<()> {
         let log = self.log();
         let mut server = self.lock();
         // What a killed server leaves runs on for a moment, and a new one refuses to start beside it.
-        wait_until("the start of PostgreSQL", START_MAX, || {
+        wait_until("the start of PostgreSQL", STARTUP_TIMEOUT, || {
             // Dropped, an earlier one would take the folder along.
-            if let Some(earlier) = server.take() {
-                earlier.end("QUIT")?;
+            if let Some(previous) = server.take() {
+                previous.stop("QUIT")?;
             }
-            let guarded = Guarded::start(&self.command()?, "QUIT", &self.folder, &log)?;
+            let supervised = SupervisedServer::start(&self.command()?, "QUIT", &self.dir, &log)?;
             let mut up = false;
-            wait_until("an answer of PostgreSQL", START_MAX, || {
+            wait_until("an answer of PostgreSQL", STARTUP_TIMEOUT, || {
                 up = self.tool("pg_isready")?.arg("-q").status()?.success();
-                Ok(up || guarded.has_ended())
+                Ok(up || supervised.has_exited())
             })?;
             if up {
-                *server = Some(guarded);
+                *server = Some(supervised);
             } else {
-                guarded.end("QUIT")?;
-                let words = self.last_words();
-                if !words.contains("pre-existing shared memory") && !words.contains("lock file") {
-                    bail!("PostgreSQL does not start: {words}");
+                supervised.stop("QUIT")?;
+                let log_tail = self.log_tail();
+                if !log_tail.contains("pre-existing shared memory")
+                    && !log_tail.contains("lock file")
+                {
+                    bail!("PostgreSQL does not start: {log_tail}");
                 }
             }
             Ok(up)
@@ -159,19 +161,19 @@ impl Postgres {
     }
 
     fn command(&self) -> Result<Vec<String>> {
-        let mut command = as_user()?;
+        let mut command = run_as_postgres_prefix()?;
         command.push(binary("postgres")?.display().to_string());
         command.extend([
             "-D".into(),
-            self.folder.join("data").display().to_string(),
+            self.dir.join("data").display().to_string(),
             "-p".into(),
             self.port.to_string(),
         ]);
         let mut set =
             |name: &str, value: &str| command.extend(["-c".into(), format!("{name}={value}")]);
         set("listen_addresses", "127.0.0.1");
-        set("unix_socket_directories", &self.folder.display().to_string());
-        if self.options.syncing == Syncing::Off {
+        set("unix_socket_directories", &self.dir.display().to_string());
+        if self.options.sync_mode == SyncMode::Off {
             set("fsync", "off");
             set("full_page_writes", "off");
         }
@@ -189,7 +191,7 @@ impl Postgres {
     /// # Errors
     /// It does not run, or does not end.
     pub fn stop(&self) -> Result<()> {
-        self.end("INT")
+        self.stop_with("INT")
     }
 
     /// Ends the server as a crash would, with SIGKILL.
@@ -197,11 +199,11 @@ impl Postgres {
     /// # Errors
     /// It does not run.
     pub fn kill(&self) -> Result<()> {
-        self.end("KILL")
+        self.stop_with("KILL")
     }
 
-    fn end(&self, signal: &str) -> Result<()> {
-        self.lock().take().context("PostgreSQL does not run")?.end(signal)
+    fn stop_with(&self, signal: &str) -> Result<()> {
+        self.lock().take().context("PostgreSQL does not run")?.stop(signal)
     }
 
     /// Sends a signal to the server's first process.
@@ -245,13 +247,13 @@ impl Postgres {
     /// The folder of the socket.
     #[must_use]
     pub fn socket_dir(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
     /// Where the server's log goes.
     #[must_use]
     pub fn log(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 
     /// Runs SQL as the superuser and gives what `psql` prints: rows, unaligned.
@@ -274,7 +276,7 @@ impl Postgres {
             "-c",
             sql,
         ]);
-        succeeded("psql", psql.output()?)
+        checked_stdout("psql", psql.output()?)
     }
 
     /// One of PostgreSQL's own tools, aimed at this server: `psql`, `pgbench`, `pg_dump`.
@@ -284,19 +286,19 @@ impl Postgres {
     pub fn tool(&self, name: &str) -> Result<Command> {
         let mut command = Command::new(binary(name)?);
         command
-            .env("PGHOST", &self.folder)
+            .env("PGHOST", &self.dir)
             .env("PGPORT", self.port.to_string())
             .env("PGUSER", "postgres");
         Ok(command)
     }
 
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let text = fs::read_to_string(self.log()).unwrap_or_default();
         let lines: Vec<_> = text.lines().rev().take(5).collect();
         lines.into_iter().rev().collect::<Vec<_>>().join(" | ")
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Guarded>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<SupervisedServer>> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -305,20 +307,20 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         drop(self.lock().take());
         // A server that was stopped has no guard to remove it.
-        fs::remove_dir_all(&self.folder).ok();
+        fs::remove_dir_all(&self.dir).ok();
     }
 }
 
 /// Makes the files of a new cluster. initdb takes ten times as long as a copy of what it makes, so one is kept in the user's cache, if there
 /// is room for it.
-fn make_files(data: &Path) -> Result<()> {
+fn init_data_dir(data: &Path) -> Result<()> {
     let initdb = binary("initdb")?;
     let options =
         ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C.UTF-8", "--no-sync"];
-    let made_by = format!("{}{}{}", geteuid().as_raw(), initdb.display(), options.concat());
-    let kept = cache("postgres").map(|cache| cache.join(made_by.replace('/', "-")));
-    if let Some(kept) = kept.as_ref().filter(|kept| kept.exists()) {
-        return copy_files(kept, data);
+    let cache_key = format!("{}{}{}", geteuid().as_raw(), initdb.display(), options.concat());
+    let template = cache_dir("postgres").map(|cache| cache.join(cache_key.replace('/', "-")));
+    if let Some(template) = template.as_ref().filter(|template| template.exists()) {
+        return copy_files(template, data);
     }
     let mut initdb = as_postgres(&initdb)?;
     initdb
@@ -326,28 +328,28 @@ fn make_files(data: &Path) -> Result<()> {
         .arg("-D")
         .arg(data)
         .current_dir(data.parent().context("a folder for the cluster")?);
-    succeeded("initdb", initdb.output()?)?;
-    if let Some(kept) = kept {
+    checked_stdout("initdb", initdb.output()?)?;
+    if let Some(template) = template {
         // Without it the next cluster takes longer, and that is all.
-        let _ = keep_files(data, &kept);
+        let _ = save_template(data, &template);
     }
     Ok(())
 }
 
-fn keep_files(data: &Path, kept: &Path) -> Result<()> {
-    let folder = kept.parent().context("a folder for the copy")?;
-    fs::create_dir_all(folder)?;
-    let copying = tempfile::tempdir_in(folder)?;
-    let copy = copying.path().join("data");
+fn save_template(data: &Path, template: &Path) -> Result<()> {
+    let dir = template.parent().context("a folder for the copy")?;
+    fs::create_dir_all(dir)?;
+    let staging = tempfile::tempdir_in(dir)?;
+    let copy = staging.path().join("data");
     copy_files(data, &copy)?;
     // What a power failure leaves half written would be used for ever.
     rustix::fs::syncfs(fs::File::open(&copy)?)?;
     // Another process may have been first.
-    Ok(fs::rename(&copy, kept)?)
+    Ok(fs::rename(&copy, template)?)
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
-    succeeded("cp", Command::new("cp").arg("-a").args([from, to]).output()?).map(drop)
+    checked_stdout("cp", Command::new("cp").arg("-a").args([from, to]).output()?).map(drop)
 }
 
 /// The newest PostgreSQL on this machine.
@@ -388,7 +390,7 @@ fn other_user() -> Result<Option<(u32, u32)>> {
 }
 
 /// Makes that user the owner of a file or folder.
-pub(crate) fn give_to_user(path: &Path) -> Result<()> {
+pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
     if let Some((uid, gid)) = other_user()? {
         std::os::unix::fs::chown(path, Some(uid), Some(gid))?;
     }
@@ -396,7 +398,7 @@ pub(crate) fn give_to_user(path: &Path) -> Result<()> {
 }
 
 /// What comes before a command for it to run as that user. The signal at the parent's death is set anew: changing the user clears it.
-pub(crate) fn as_user() -> Result<Vec<String>> {
+pub(crate) fn run_as_postgres_prefix() -> Result<Vec<String>> {
     let Some((uid, gid)) = other_user()? else { return Ok(Vec::new()) };
     let parts = [
         "setpriv".into(),
@@ -408,7 +410,7 @@ pub(crate) fn as_user() -> Result<Vec<String>> {
 }
 
 fn as_postgres(program: &Path) -> Result<Command> {
-    let mut parts = as_user()?;
+    let mut parts = run_as_postgres_prefix()?;
     parts.push(program.display().to_string());
     let mut parts = parts.into_iter();
     let mut command = Command::new(parts.next().context("a program")?);
@@ -416,9 +418,9 @@ fn as_postgres(program: &Path) -> Result<Command> {
     Ok(command)
 }
 
-fn succeeded(what: &str, output: Output) -> Result<String> {
+fn checked_stdout(program: &str, output: Output) -> Result<String> {
     if !output.status.success() {
-        bail!("{what} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+        bail!("{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -11,13 +11,13 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, kill_process};
 use tokio::process::{Child, Command};
 
-use crate::guard::Signal;
+use crate::supervisor::Signal;
 
 /// Time-outs of a start, of an exit, and of the exit of a process that is dropped.
-const START_MAX: Duration = Duration::from_secs(60);
-const EXIT_MAX: Duration = Duration::from_secs(30);
-const REAP_MAX: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const REAP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum number of log lines in an error message.
 const LOG_LINES_MAX: usize = 10;
 
@@ -59,14 +59,14 @@ impl Process {
         &mut self,
         mut ready: impl FnMut() -> F,
     ) -> Result<Duration> {
-        while self.started.elapsed() < START_MAX {
+        while self.started.elapsed() < STARTUP_TIMEOUT {
             if ready().await {
                 return Ok(self.started.elapsed());
             }
             self.check_running()?;
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("{} was not ready after {START_MAX:?}: {}", self.name, self.log_end())
+        bail!("{} was not ready after {STARTUP_TIMEOUT:?}: {}", self.name, self.log_tail())
     }
 
     /// Fails if the process has exited.
@@ -76,7 +76,7 @@ impl Process {
     pub fn check_running(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("{} ended with {status}: {}", self.name, self.log_end()),
+            Some(status) => bail!("{} ended with {status}: {}", self.name, self.log_tail()),
         }
     }
 
@@ -94,8 +94,9 @@ impl Process {
     /// # Errors
     /// The process does not exit in time.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
-        let status = tokio::time::timeout(EXIT_MAX, self.child.wait()).await;
-        Ok(status.with_context(|| format!("{} did not exit within {EXIT_MAX:?}", self.name))??)
+        let status = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
+        Ok(status
+            .with_context(|| format!("{} did not exit within {EXIT_TIMEOUT:?}", self.name))??)
     }
 
     /// Sends SIGTERM and waits for the exit.
@@ -127,7 +128,7 @@ impl Process {
         self.wait().await.map(drop)
     }
 
-    fn log_end(&self) -> String {
+    fn log_tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
@@ -143,10 +144,10 @@ impl Drop for Process {
 
 /// Kills a process and waits for its exit, since its folder and its cgroup are removed next.
 pub fn reap(child: &mut Child) {
-    let deadline = Instant::now() + REAP_MAX;
+    let deadline = Instant::now() + REAP_TIMEOUT;
     // Fails if it has exited already.
     child.start_kill().ok();
     while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
-        std::thread::park_timeout(POLL);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }

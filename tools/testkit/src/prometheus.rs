@@ -11,17 +11,17 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use crate::{
-    guard::Guarded,
+    supervisor::SupervisedServer,
     wait::{free_port, wait_until},
 };
 
-const START_MAX: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRAM: &str = "/usr/bin/prometheus";
 
 /// A running Prometheus.
 #[derive(Debug)]
 pub struct Prometheus {
-    server: Guarded,
+    server: SupervisedServer,
     port: u16,
 }
 
@@ -34,21 +34,22 @@ impl Prometheus {
         if !Path::new(PROGRAM).exists() {
             bail!("Prometheus is missing: scripts/install-deps.sh test installs it");
         }
-        let folder = tempfile::Builder::new().prefix("kvstore-prometheus-").tempdir()?.keep();
-        let (file, log, port) = (folder.join("prometheus.yml"), folder.join("log"), free_port()?);
+        let dir = tempfile::Builder::new().prefix("kvstore-prometheus-").tempdir()?.keep();
+        let (file, log, port) = (dir.join("prometheus.yml"), dir.join("log"), free_port()?);
         fs::write(&file, configuration)?;
-        fs::copy(rules, folder.join(rules.file_name().context("the name of the rules")?))?;
+        fs::copy(rules, dir.join(rules.file_name().context("the name of the rules")?))?;
         let command = [
             PROGRAM.to_owned(),
             format!("--config.file={}", file.display()),
-            format!("--storage.tsdb.path={}", folder.join("data").display()),
+            format!("--storage.tsdb.path={}", dir.join("data").display()),
             format!("--web.listen-address=127.0.0.1:{port}"),
         ];
-        let prometheus = Self { server: Guarded::start(&command, "TERM", &folder, &log)?, port };
+        let prometheus =
+            Self { server: SupervisedServer::start(&command, "TERM", &dir, &log)?, port };
         let mut up = false;
-        wait_until("an answer of Prometheus", START_MAX, || {
-            up = prometheus.get("/-/ready").is_ok_and(|answer| answer.contains("Ready"));
-            Ok(up || prometheus.server.has_ended())
+        wait_until("an answer of Prometheus", STARTUP_TIMEOUT, || {
+            up = prometheus.get("/-/ready").is_ok_and(|response| response.contains("Ready"));
+            Ok(up || prometheus.server.has_exited())
         })?;
         if !up {
             bail!(
@@ -65,12 +66,12 @@ impl Prometheus {
     /// It does not answer.
     pub fn get(&self, path: &str) -> Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
-        stream.set_read_timeout(Some(START_MAX))?;
+        stream.set_read_timeout(Some(STARTUP_TIMEOUT))?;
         // Of this version, so that the body comes in one piece.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer.split_once("\r\n\r\n").context("an answer without a body")?.1.to_owned())
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response.split_once("\r\n\r\n").context("an answer without a body")?.1.to_owned())
     }
 
     /// What it answers to a query in PromQL, as JSON.

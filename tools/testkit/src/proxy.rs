@@ -51,7 +51,7 @@ pub enum Flow {
 
 /// What the link does now.
 #[derive(Debug, Clone, Default)]
-struct State {
+struct ProxyState {
     /// The port that it leads to.
     server: u16,
     to_server: Flow,
@@ -70,7 +70,7 @@ struct State {
 #[derive(Debug)]
 pub struct Proxy {
     port: u16,
-    state: watch::Sender<State>,
+    state: watch::Sender<ProxyState>,
     accepted: Arc<AtomicUsize>,
     open: Arc<AtomicUsize>,
     /// Its own, so that it serves tests with and without a runtime. `None` only while it is dropped.
@@ -78,7 +78,7 @@ pub struct Proxy {
 }
 
 /// Bytes that are read at once.
-const PIECE: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// The number of reads that [`Flow::Latency`] holds back at most.
 const DELAYED_MAX: usize = 256;
 
@@ -94,7 +94,7 @@ impl Proxy {
         let port = listener.local_addr()?.port();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let (state, states) = watch::channel(State { server, ..State::default() });
+        let (state, states) = watch::channel(ProxyState { server, ..ProxyState::default() });
         let (accepted, open) = (Arc::default(), Arc::default());
         let accepting = accept(listener, states, Arc::clone(&accepted), Arc::clone(&open));
         runtime.spawn(accepting);
@@ -129,7 +129,7 @@ impl Proxy {
     }
 
     /// Cuts every connection, and leads new ones to another port on 127.0.0.1: a failover.
-    pub fn lead_to(&self, server: u16) {
+    pub fn fail_over_to(&self, server: u16) {
         self.state.send_modify(|state| {
             state.cuts += 1;
             state.server = server;
@@ -137,7 +137,7 @@ impl Proxy {
     }
 
     /// Leads new connections to another port on 127.0.0.1. Those that are open go on: a failover from a server that nobody shut off.
-    pub fn lead_new_to(&self, server: u16) {
+    pub fn route_new_connections_to(&self, server: u16) {
         self.state.send_modify(|state| state.server = server);
     }
 
@@ -165,7 +165,7 @@ impl Proxy {
     /// Everything passes again. What was cut stays cut.
     pub fn heal(&self) {
         self.state.send_modify(|state| {
-            *state = State {
+            *state = ProxyState {
                 to_server: Flow::Pass,
                 to_client: Flow::Pass,
                 refusing: false,
@@ -197,7 +197,7 @@ impl Drop for Proxy {
     }
 }
 
-impl State {
+impl ProxyState {
     fn flow(&self, direction: Direction, client: IpAddr) -> Flow {
         match direction {
             _ if self.held.contains(&client) => Flow::Hold,
@@ -216,7 +216,7 @@ impl State {
 
 async fn accept(
     listener: StdListener,
-    states: watch::Receiver<State>,
+    states: watch::Receiver<ProxyState>,
     accepted: Arc<AtomicUsize>,
     open: Arc<AtomicUsize>,
 ) -> Result<()> {
@@ -231,14 +231,14 @@ async fn accept(
         tokio::spawn(async move {
             open.fetch_add(1, Ordering::SeqCst);
             // However it ends, both sides are closed by it.
-            let _ended = connection(client, states).await;
+            let _result = connection(client, states).await;
             open.fetch_sub(1, Ordering::SeqCst);
         });
     }
 }
 
-async fn connection(client: TcpStream, mut states: watch::Receiver<State>) -> Result<()> {
-    let State { server, cuts, .. } = *states.borrow_and_update();
+async fn connection(client: TcpStream, mut states: watch::Receiver<ProxyState>) -> Result<()> {
+    let ProxyState { server, cuts, .. } = *states.borrow_and_update();
     let address = client.peer_addr()?.ip();
     let both = async {
         let server = TcpStream::connect((Ipv4Addr::LOCALHOST, server)).await?;
@@ -246,40 +246,43 @@ async fn connection(client: TcpStream, mut states: watch::Receiver<State>) -> Re
         server.set_nodelay(true)?;
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
-        let forth = pump(from_client, to_server, Direction::ToServer, address, states.clone());
-        let back = pump(from_server, to_client, Direction::ToClient, address, states.clone());
-        tokio::try_join!(forth, back).map(|_| ())
+        let upstream =
+            forward(from_client, to_server, Direction::ToServer, address, states.clone());
+        let downstream =
+            forward(from_server, to_client, Direction::ToClient, address, states.clone());
+        tokio::try_join!(upstream, downstream).map(|_| ())
     };
     let mut watched = states.clone();
     tokio::select! {
-        ended = both => ended,
+        result = both => result,
         _ = watched.wait_for(|state| state.cuts != cuts) => Ok(()),
     }
 }
 
 /// Carries bytes one way until their end, which it carries too. An error cuts the connection.
-async fn pump(
+async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     direction: Direction,
     client: IpAddr,
-    mut states: watch::Receiver<State>,
+    mut states: watch::Receiver<ProxyState>,
 ) -> Result<()> {
     let closes = states.borrow().closes(direction);
     let mut closed = states.clone();
-    let carry = async {
-        let (mut piece, mut delayed) = (vec![0; PIECE], VecDeque::<(Instant, Vec<u8>)>::new());
+    let forwarding = async {
+        let (mut buffer, mut delayed) =
+            (vec![0; CHUNK_BYTES], VecDeque::<(Instant, Vec<u8>)>::new());
         loop {
             let next_due = delayed.front().map(|(due, _)| *due);
             let read = tokio::select! {
-                read = from.read(&mut piece), if delayed.len() < DELAYED_MAX => read?,
+                read = from.read(&mut buffer), if delayed.len() < DELAYED_MAX => read?,
                 () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {
                     to.write_all(&delayed.pop_front().map(|(_, bytes)| bytes).unwrap_or_default()).await?;
                     continue;
                 }
             };
             let flow = states.borrow().flow(direction, client);
-            if let (Flow::Latency(latency), Some(bytes @ [_, ..])) = (flow, piece.get(..read)) {
+            if let (Flow::Latency(latency), Some(bytes @ [_, ..])) = (flow, buffer.get(..read)) {
                 delayed.push_back((Instant::now() + latency, bytes.to_vec()));
                 continue;
             }
@@ -287,26 +290,26 @@ async fn pump(
                 sleep_until(due).await;
                 to.write_all(&bytes).await?;
             }
-            passes(direction, client, &mut states).await?;
-            match piece.get(..read) {
+            wait_for_flow(direction, client, &mut states).await?;
+            match buffer.get(..read) {
                 Some(bytes) if !bytes.is_empty() => to.write_all(bytes).await?,
                 _ => return anyhow::Ok(()),
             }
         }
     };
-    let ended = tokio::select! {
-        ended = carry => ended,
+    let result = tokio::select! {
+        result = forwarding => result,
         _ = closed.wait_for(|state| state.closes(direction) != closes) => Ok(()),
     };
     to.shutdown().await?;
-    ended
+    result
 }
 
 /// Waits until bytes may pass.
-async fn passes(
+async fn wait_for_flow(
     direction: Direction,
     client: IpAddr,
-    states: &mut watch::Receiver<State>,
+    states: &mut watch::Receiver<ProxyState>,
 ) -> Result<()> {
     loop {
         let flow = states.borrow_and_update().flow(direction, client);

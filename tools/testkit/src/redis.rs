@@ -12,20 +12,20 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use crate::{
-    guard::{Guarded, Signal},
+    supervisor::{Signal, SupervisedServer},
     wait::{free_port, wait_until},
 };
 
-const START_MAX: Duration = Duration::from_secs(30);
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running Redis.
 #[derive(Debug)]
 pub struct Redis {
-    folder: PathBuf,
+    dir: PathBuf,
     port: u16,
     arguments: Vec<String>,
-    server: Mutex<Option<Guarded>>,
+    server: Mutex<Option<SupervisedServer>>,
 }
 
 impl Redis {
@@ -34,10 +34,10 @@ impl Redis {
     /// # Errors
     /// Redis is not installed or does not start.
     pub fn start(arguments: &[&str]) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvstore-redis-").tempdir()?.keep();
+        let dir = tempfile::Builder::new().prefix("kvstore-redis-").tempdir()?.keep();
         let arguments = arguments.iter().map(ToString::to_string).collect();
-        let redis = Self { folder, port: free_port()?, arguments, server: Mutex::new(None) };
-        redis.start_again()?;
+        let redis = Self { dir, port: free_port()?, arguments, server: Mutex::new(None) };
+        redis.restart()?;
         Ok(redis)
     }
 
@@ -45,43 +45,43 @@ impl Redis {
     ///
     /// # Errors
     /// It does not start.
-    pub fn start_again(&self) -> Result<()> {
+    pub fn restart(&self) -> Result<()> {
         let mut command: Vec<String> =
             ["redis-server", "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port"]
                 .map(Into::into)
                 .into();
-        command.extend([self.port.to_string(), "--dir".into(), self.folder.display().to_string()]);
+        command.extend([self.port.to_string(), "--dir".into(), self.dir.display().to_string()]);
         command.extend(self.arguments.iter().cloned());
         let mut server = self.lock();
         // Dropped, an earlier one would take the folder along.
-        if let Some(earlier) = server.take() {
-            earlier.end("TERM")?;
+        if let Some(previous) = server.take() {
+            previous.stop("TERM")?;
         }
-        let log = self.folder.join("log");
-        let guarded = Guarded::start(&command, "KILL", &self.folder, &log)?;
+        let log = self.dir.join("log");
+        let supervised = SupervisedServer::start(&command, "KILL", &self.dir, &log)?;
         let mut up = false;
-        wait_until("an answer of Redis", START_MAX, || {
-            up = self.answers();
-            Ok(up || guarded.has_ended())
+        wait_until("an answer of Redis", STARTUP_TIMEOUT, || {
+            up = self.is_ready();
+            Ok(up || supervised.has_exited())
         })?;
         if !up {
             bail!("Redis does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
         }
-        *server = Some(guarded);
+        *server = Some(supervised);
         Ok(())
     }
 
     /// Any answer counts: with a password set it is an error, and while it loads its file it is another.
-    fn answers(&self) -> bool {
-        let asked = || -> std::io::Result<bool> {
+    fn is_ready(&self) -> bool {
+        let ping = || -> std::io::Result<bool> {
             let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
-            stream.set_read_timeout(Some(ANSWER_MAX))?;
+            stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
             stream.write_all(b"PING\r\n")?;
-            let mut answer = [0; 64];
-            let read = stream.read(&mut answer)?;
-            Ok(read > 0 && !answer.starts_with(b"-LOADING"))
+            let mut reply = [0; 64];
+            let read = stream.read(&mut reply)?;
+            Ok(read > 0 && !reply.starts_with(b"-LOADING"))
         };
-        asked().unwrap_or(false)
+        ping().unwrap_or(false)
     }
 
     /// Ends it with SIGTERM: it saves its data first where it is told to keep any.
@@ -89,7 +89,7 @@ impl Redis {
     /// # Errors
     /// It does not run.
     pub fn stop(&self) -> Result<()> {
-        self.end("TERM")
+        self.stop_with("TERM")
     }
 
     /// Ends it with SIGKILL.
@@ -97,11 +97,11 @@ impl Redis {
     /// # Errors
     /// It does not run.
     pub fn kill(&self) -> Result<()> {
-        self.end("KILL")
+        self.stop_with("KILL")
     }
 
-    fn end(&self, signal: &str) -> Result<()> {
-        self.lock().take().context("Redis does not run")?.end(signal)
+    fn stop_with(&self, signal: &str) -> Result<()> {
+        self.lock().take().context("Redis does not run")?.stop(signal)
     }
 
     /// Sends a signal, such as SIGSTOP.
@@ -124,7 +124,7 @@ impl Redis {
         self.port
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Guarded>> {
+    fn lock(&self) -> MutexGuard<'_, Option<SupervisedServer>> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -133,6 +133,6 @@ impl Drop for Redis {
     fn drop(&mut self) {
         drop(self.lock().take());
         // A server that was stopped has no guard to remove it.
-        fs::remove_dir_all(&self.folder).ok();
+        fs::remove_dir_all(&self.dir).ok();
     }
 }

@@ -19,19 +19,19 @@ const POLL_MAX: Duration = Duration::from_millis(200);
 pub fn wait_until(
     what: &str,
     limit: Duration,
-    mut holds: impl FnMut() -> Result<bool>,
+    mut condition: impl FnMut() -> Result<bool>,
 ) -> Result<()> {
     let deadline = Instant::now() + limit;
     loop {
-        let began = Instant::now();
-        if holds()? {
+        let started = Instant::now();
+        if condition()? {
             return Ok(());
         }
         if Instant::now() > deadline {
             bail!("{what}: not within {limit:?}");
         }
         // A look may start a process. What is waited for gets most of the time.
-        std::thread::park_timeout((began.elapsed() * 4).clamp(POLL_MIN, POLL_MAX));
+        std::thread::park_timeout((started.elapsed() * 4).clamp(POLL_MIN, POLL_MAX));
     }
 }
 
@@ -57,13 +57,14 @@ pub fn free_port() -> Result<u16> {
 /// # Errors
 /// There are not so many.
 pub fn free_ports(count: u16) -> Result<u16> {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    static ALLOCATED: AtomicU32 = AtomicU32::new(0);
     // Processes that ask at the same time begin at different places.
-    let begin = std::process::id().wrapping_mul(193);
+    let start_offset = std::process::id().wrapping_mul(193);
     for _ in PORTS {
-        let place = begin.wrapping_add(GIVEN.fetch_add(u32::from(count), Ordering::Relaxed))
+        let offset = start_offset
+            .wrapping_add(ALLOCATED.fetch_add(u32::from(count), Ordering::Relaxed))
             % u32::from(PORTS.end - PORTS.start);
-        let first = PORTS.start + u16::try_from(place)?;
+        let first = PORTS.start + u16::try_from(offset)?;
         if first + count <= PORTS.end
             && (first..first + count)
                 .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::setup::Setup;
-use crate::summary::{Summary, say};
+use crate::summary::{Summary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
     postgres, power_loss, stalled_sync, sync_order,
@@ -86,7 +86,7 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
         .context("no temporary directory")?;
     let setup = Setup { binary: binary(cli)?, scratch: scratch.path().to_owned() };
     let mut summary = Summary::default();
-    let wanted = |test| cli.only.is_empty() || cli.only.contains(&test);
+    let is_selected = |test| cli.only.is_empty() || cli.only.contains(&test);
     match &cli.command {
         Command::Short => {
             let repetitions = Repetitions {
@@ -96,7 +96,7 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
                 full_disks: 4,
                 stall: SHORT_STALL,
             };
-            embedded(&setup, &mut summary, wanted, repetitions).await;
+            run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
         }
         Command::Full {
             cycles,
@@ -113,15 +113,20 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
                 full_disks: *full_disks,
                 stall: LONG_STALL,
             };
-            embedded(&setup, &mut summary, wanted, repetitions).await;
-            for (test, name, place) in [
-                (Test::Archive, "archive in a bucket", archive::Place::Bucket),
-                (Test::ArchiveDirectory, "archive in a directory", archive::Place::Directory),
+            run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
+            for (test, name, location_kind) in [
+                (Test::Archive, "archive in a bucket", archive::LocationKind::Bucket),
+                (
+                    Test::ArchiveDirectory,
+                    "archive in a directory",
+                    archive::LocationKind::Directory,
+                ),
             ] {
-                if wanted(test) {
+                if is_selected(test) {
                     summary.add(
                         name,
-                        archive::run(&setup, place, *archive_rounds, *archive_seconds).await,
+                        archive::run(&setup, location_kind, *archive_rounds, *archive_seconds)
+                            .await,
                     );
                 }
             }
@@ -137,7 +142,7 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
     }
     if summary.has_failed() {
         // The logs and the data of the servers are needed to find the cause.
-        say(&format!("kept for inspection: {}", scratch.keep().display()));
+        print_line(&format!("kept for inspection: {}", scratch.keep().display()));
     }
     Ok(summary)
 }
@@ -154,41 +159,41 @@ struct Repetitions {
 const SHORT_STALL: Duration = Duration::from_secs(3);
 const LONG_STALL: Duration = Duration::from_secs(45);
 
-async fn embedded(
+async fn run_single_node_tests(
     setup: &Setup,
     summary: &mut Summary,
-    wanted: impl Fn(Test) -> bool,
+    is_selected: impl Fn(Test) -> bool,
     repetitions: Repetitions,
 ) {
-    if wanted(Test::Kill) {
+    if is_selected(Test::Kill) {
         summary.add("kill -9", kill::run(setup, repetitions.kills).await);
     }
-    if wanted(Test::KillPipelines) {
+    if is_selected(Test::KillPipelines) {
         summary.add(
             "kill -9 under Redis's protocol",
             kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await,
         );
     }
-    if wanted(Test::Histories) {
+    if is_selected(Test::Histories) {
         summary.add("histories", histories::run(setup, repetitions.histories).await);
     }
-    if wanted(Test::SyncOrder) {
+    if is_selected(Test::SyncOrder) {
         summary.add("sync before answer", sync_order::run(setup).await);
     }
-    if wanted(Test::IoErrors) {
+    if is_selected(Test::IoErrors) {
         summary.add("I/O errors", io_errors::run(setup).await);
     }
-    if wanted(Test::StalledSync) {
+    if is_selected(Test::StalledSync) {
         summary.add("a sync that stalls", stalled_sync::run(setup, repetitions.stall).await);
     }
-    if wanted(Test::FullDisk) {
+    if is_selected(Test::FullDisk) {
         summary.add("full disk", full_disk::run(setup).await);
     }
-    if wanted(Test::DiskPressure) {
+    if is_selected(Test::DiskPressure) {
         summary
             .add("full disk under load", disk_pressure::run(setup, repetitions.full_disks).await);
     }
-    if let Some(cuts) = repetitions.power_cuts.filter(|_| wanted(Test::PowerLoss)) {
+    if let Some(cuts) = repetitions.power_cuts.filter(|_| is_selected(Test::PowerLoss)) {
         summary.add("power loss", power_loss::run(setup, cuts).await);
     }
 }

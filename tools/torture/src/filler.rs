@@ -1,4 +1,5 @@
-//! `Filler`: another program on the server's disk, which takes blocks or inodes and gives them back.
+//! `DiskFiller`: another program on the server's disk, which takes blocks or inodes and gives them
+//! back.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,7 +12,7 @@ use rustix::io::Errno;
 
 /// What is left free on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Left {
+pub(crate) enum FreeSpace {
     /// So many bytes at most.
     Bytes(u64),
     /// All blocks, and no inode.
@@ -22,74 +23,74 @@ pub(crate) enum Left {
 const BLOCK: u64 = 4 << 10;
 
 /// The time within which the disk must be full, though a server frees space meanwhile.
-const FILL_MAX: Duration = Duration::from_secs(20);
+const FILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The files of the other program. They stay when this is dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct Filler {
+pub(crate) struct DiskFiller {
     dir: PathBuf,
 }
 
-impl Filler {
+impl DiskFiller {
     /// Creates its folder, while the disk has room for one.
-    pub(crate) fn on(disk: &Path) -> anyhow::Result<Filler> {
+    pub(crate) fn new(disk: &Path) -> anyhow::Result<DiskFiller> {
         let dir = disk.join("filler");
         fs::create_dir_all(&dir)?;
-        Ok(Filler { dir })
+        Ok(DiskFiller { dir })
     }
 
     /// Takes what is free, but for what shall be left.
-    pub(crate) async fn take(&self, left: Left) -> anyhow::Result<()> {
+    pub(crate) async fn fill(&self, free_space: FreeSpace) -> anyhow::Result<()> {
         let dir = self.dir.clone();
-        let taken = tokio::task::spawn_blocking(move || match left {
-            Left::Bytes(bytes) => take_blocks(&dir, bytes),
-            Left::NoInodes => take_inodes(&dir),
+        let task = tokio::task::spawn_blocking(move || match free_space {
+            FreeSpace::Bytes(bytes) => fill_blocks(&dir, bytes),
+            FreeSpace::NoInodes => fill_inodes(&dir),
         });
-        taken.await?.with_context(|| format!("filling the disk until {left:?}"))
+        task.await?.with_context(|| format!("filling the disk until {free_space:?}"))
     }
 
     /// Gives everything back.
-    pub(crate) async fn give_back(&self) -> anyhow::Result<()> {
+    pub(crate) async fn release(&self) -> anyhow::Result<()> {
         let dir = self.dir.clone();
-        let given = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir))
         });
-        given.await?.context("making room on the disk")
+        task.await?.context("making room on the disk")
     }
 }
 
-fn take_blocks(dir: &Path, left: u64) -> anyhow::Result<()> {
+fn fill_blocks(dir: &Path, free_space: u64) -> anyhow::Result<()> {
     let file = OpenOptions::new().append(true).create(true).open(dir.join("blocks"))?;
-    let deadline = Instant::now() + FILL_MAX;
-    let mut piece = u64::MAX;
+    let deadline = Instant::now() + FILL_TIMEOUT;
+    let mut chunk = u64::MAX;
     while Instant::now() < deadline {
         let disk = fstatvfs(&file)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        piece = piece.min(free.saturating_sub(left)) / BLOCK * BLOCK;
-        if piece == 0 {
+        chunk = chunk.min(free.saturating_sub(free_space)) / BLOCK * BLOCK;
+        if chunk == 0 {
             // A power cut must not make room.
             return Ok(file.sync_all()?);
         }
-        match fallocate(&file, FallocateFlags::empty(), file.metadata()?.len(), piece) {
-            Ok(()) => piece = u64::MAX,
+        match fallocate(&file, FallocateFlags::empty(), file.metadata()?.len(), chunk) {
+            Ok(()) => chunk = u64::MAX,
             // Some blocks are for the file's own metadata.
-            Err(Errno::NOSPC) => piece /= 2,
+            Err(Errno::NOSPC) => chunk /= 2,
             Err(error) => return Err(error.into()),
         }
     }
-    anyhow::bail!("not within {FILL_MAX:?}")
+    anyhow::bail!("not within {FILL_TIMEOUT:?}")
 }
 
-fn take_inodes(dir: &Path) -> anyhow::Result<()> {
-    let begin = fs::read_dir(dir)?.count();
-    let deadline = Instant::now() + FILL_MAX;
-    for n in begin.. {
+fn fill_inodes(dir: &Path) -> anyhow::Result<()> {
+    let first_number = fs::read_dir(dir)?.count();
+    let deadline = Instant::now() + FILL_TIMEOUT;
+    for n in first_number.. {
         match File::create_new(dir.join(format!("{n}"))) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::StorageFull => break,
             Err(error) => return Err(error.into()),
         }
-        anyhow::ensure!(Instant::now() < deadline, "not within {FILL_MAX:?}");
+        anyhow::ensure!(Instant::now() < deadline, "not within {FILL_TIMEOUT:?}");
     }
     Ok(File::open(dir)?.sync_all()?)
 }

@@ -11,11 +11,11 @@ use kvstore_client::{Client, Retries};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::histories::{self, Coverage, Recording, Span, Tally};
-use crate::journal::longest_gap;
-use crate::round::Rounds;
+use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
+use crate::journal::longest_write_outage;
+use crate::round::RoundRunner;
 use crate::setup::Setup;
-use crate::summary::{Report, say};
+use crate::summary::{TestReport, print_line};
 
 /// Options of `ha`.
 #[derive(Debug, Args)]
@@ -29,101 +29,102 @@ pub(crate) struct Options {
 }
 
 /// The maximum write unavailability after the primary was killed: 30 s for Patroni's failover, and 2 s for kvstore to reconnect.
-const BACK_MAX: Duration = Duration::from_secs(32);
+const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(32);
 
-/// The time-out for the recovery of all kinds of writes. It exceeds [`BACK_MAX`], so that a slow recovery is measured too.
-const ALL_KINDS_MAX: Duration = Duration::from_secs(90);
+/// The time-out for the recovery of all kinds of writes. It exceeds [`MAX_WRITE_OUTAGE`], so that a
+/// slow recovery is measured too.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The load runs this long before the primary is killed, and after the recovery.
 const LOAD_MS: std::ops::Range<u64> = 1_000..3_000;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 300, during_faults: 10 };
 
-pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Report> {
-    let deployment = Deployment::start(setup, &options.script)?;
+pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<TestReport> {
+    let deployment = PatroniDeployment::start(setup, &options.script)?;
     let clients = deployment.clients()?;
-    let mut failovers = Failovers {
+    let mut test = FailoverTest {
         deployment,
         clients,
-        rounds: Rounds::default(),
-        tally: Tally::default(),
-        slowest: Duration::ZERO,
+        rounds: RoundRunner::default(),
+        history_stats: HistoryStats::default(),
+        longest_outage: Duration::ZERO,
     };
     for failover in 1..=options.failovers {
-        failovers.failover(failover, &setup.scratch).await?;
-        if !failovers.rounds.faults.is_empty() {
+        test.failover(failover, &setup.scratch).await?;
+        if !test.rounds.violations.is_empty() {
             break;
         }
     }
-    let counted = format!(
+    let summary = format!(
         "{} failovers, writes back within {:.1?} at the most; {}; {}",
         options.failovers,
-        failovers.slowest,
-        failovers.rounds.text(),
-        failovers.tally.text()
+        test.longest_outage,
+        test.rounds.summary(),
+        test.history_stats.summary()
     );
-    Ok(Report::of(failovers.rounds.faults, counted))
+    Ok(TestReport::new(test.rounds.violations, summary))
 }
 
-struct Failovers {
-    deployment: Deployment,
+struct FailoverTest {
+    deployment: PatroniDeployment,
     clients: Vec<Client>,
-    rounds: Rounds,
-    tally: Tally,
+    rounds: RoundRunner,
+    history_stats: HistoryStats,
     /// The longest write unavailability.
-    slowest: Duration,
+    longest_outage: Duration,
 }
 
-impl Failovers {
-    async fn failover(&mut self, failover: u32, keep: &Path) -> anyhow::Result<()> {
-        let load = self.rounds.load(&self.clients);
+impl FailoverTest {
+    async fn failover(&mut self, failover: u32, output_dir: &Path) -> anyhow::Result<()> {
+        let load = self.rounds.start_load(&self.clients);
         let recording = Recording::start(histories::plan(self.clients.clone(), failover)?);
-        Rounds::until_all_kinds(&load, histories::random(LOAD_MS)).await?;
+        RoundRunner::wait_for_all_kinds(&load, histories::random_duration(LOAD_MS)).await?;
         let from = recording.now();
         let killed_at = std::time::Instant::now();
         let killed = self.deployment.run(&["kill-primary"])?;
-        let before = load.shared.counts.copy();
-        Rounds::until_all_kinds_since(&load, &before, ALL_KINDS_MAX).await?;
-        tokio::time::sleep(histories::random(LOAD_MS)).await;
-        let span = Span { from, to: recording.now() };
-        let ops = self.rounds.drained(load).await?;
-        let faults = &mut self.rounds.faults;
-        self.tally.add(recording.end().await.judge(
+        let before = load.shared.counts.snapshot();
+        RoundRunner::wait_for_all_kinds_since(&load, &before, RECOVERY_TIMEOUT).await?;
+        tokio::time::sleep(histories::random_duration(LOAD_MS)).await;
+        let span = FaultSpan { from, to: recording.now() };
+        let ops = self.rounds.drain_load(load).await?;
+        let violations = &mut self.rounds.violations;
+        self.history_stats.add(recording.finish().await.verify(
             &[span],
             COVERAGE_MIN,
-            &keep.join(format!("failover-{failover}.txt")),
-            faults,
+            &output_dir.join(format!("failover-{failover}.txt")),
+            violations,
         ));
-        let back = longest_gap(&ops, killed_at);
-        say(&format!("failover {failover}: {killed} killed, writes back after {back:.1?}"));
-        if back > BACK_MAX {
-            self.rounds.faults.push(format!(
-                "failover {failover}: no write for {back:.1?}, and {BACK_MAX:?} is the most"
-            ));
+        let outage = longest_write_outage(&ops, killed_at);
+        print_line(&format!(
+            "failover {failover}: {killed} killed, writes back after {outage:.1?}"
+        ));
+        if outage > MAX_WRITE_OUTAGE {
+            self.rounds.violations.push(format!("failover {failover}: no write for {outage:.1?}, and {MAX_WRITE_OUTAGE:?} is the most"));
         }
-        self.slowest = self.slowest.max(back);
+        self.longest_outage = self.longest_outage.max(outage);
         let reader =
             self.clients.get(failover as usize % self.clients.len().max(1)).context("no nodes")?;
         self.rounds.check(reader, failover, &ops).await?;
-        self.rounds.check_repeats(reader, failover).await?;
+        self.rounds.check_retries(reader, failover).await?;
         self.deployment.run(&["revive", &killed])?;
         Ok(())
     }
 }
 
 /// The example's deployment, stopped when this is dropped.
-struct Deployment {
+struct PatroniDeployment {
     script: PathBuf,
     binary: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     port: u16,
 }
 
 /// The number of consecutive ports that the script uses.
-const PORTS: u16 = 100;
+const PORT_COUNT: u16 = 100;
 
-impl Deployment {
-    fn start(setup: &Setup, script: &Path) -> anyhow::Result<Deployment> {
+impl PatroniDeployment {
+    fn start(setup: &Setup, script: &Path) -> anyhow::Result<PatroniDeployment> {
         let script = std::path::absolute(script)?;
         anyhow::ensure!(
             script.is_file(),
@@ -131,14 +132,14 @@ impl Deployment {
             script.display()
         );
         // Not in the scratch directory: the servers run as another user, who must have access.
-        let folder = tempfile::Builder::new().prefix("kvstore-ha-").tempdir()?.keep();
-        let port = kvstore_testkit::free_port()?.min(u16::MAX - PORTS);
-        let deployment = Deployment { script, binary: setup.binary.clone(), folder, port };
-        let began = Instant::now();
+        let dir = tempfile::Builder::new().prefix("kvstore-ha-").tempdir()?.keep();
+        let port = kvstore_testkit::free_port()?.min(u16::MAX - PORT_COUNT);
+        let deployment = PatroniDeployment { script, binary: setup.binary.clone(), dir, port };
+        let started_at = Instant::now();
         deployment.run(&["up"])?;
-        say(&format!(
+        print_line(&format!(
             "three PostgreSQL under Patroni and two nodes, up in {:.1?}",
-            began.elapsed()
+            started_at.elapsed()
         ));
         Ok(deployment)
     }
@@ -156,29 +157,29 @@ impl Deployment {
     /// Runs the script, and returns its output.
     fn run(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let output = block_in_place(|| self.call(arguments))?;
-        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if !output.status.success() {
             bail!(
-                "{} {}: {said} {}",
+                "{} {}: {stdout} {}",
                 self.script.display(),
                 arguments.join(" "),
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
-        Ok(said)
+        Ok(stdout)
     }
 
     fn call(&self, arguments: &[&str]) -> std::io::Result<Output> {
         let mut command = Command::new(&self.script);
-        command.args(arguments).env("KVSTORE", &self.binary).env("EXAMPLE_DIR", &self.folder);
+        command.args(arguments).env("KVSTORE", &self.binary).env("EXAMPLE_DIR", &self.dir);
         command.env("EXAMPLE_PORT", self.port.to_string()).output()
     }
 }
 
-impl Drop for Deployment {
+impl Drop for PatroniDeployment {
     fn drop(&mut self) {
         if let Err(error) = self.run(&["clean"]) {
-            say(&format!("the deployment could not be ended: {error:#}"));
+            print_line(&format!("the deployment could not be ended: {error:#}"));
         }
     }
 }

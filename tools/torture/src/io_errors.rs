@@ -6,12 +6,12 @@ use std::time::Duration;
 use kvstore_client::WriteOutcome;
 
 use crate::journal::Op;
-use crate::round::Rounds;
+use crate::round::RoundRunner;
 use crate::server::Server;
 use crate::setup::Setup;
 use crate::shim::Shim;
-use crate::summary::{Report, not_run};
-use crate::workload::{Shared, is_applied, request};
+use crate::summary::{TestReport, not_run};
+use crate::workload::{LoadState, is_applied, request};
 
 /// The faults, in the format of the library's trigger file.
 const FAULTS: [&str; 5] = ["write EIO", "write ENOSPC", "torn EIO", "sync EIO", "sync ENOSPC"];
@@ -19,33 +19,33 @@ const FAULTS: [&str; 5] = ["write EIO", "write ENOSPC", "torn EIO", "sync EIO", 
 /// `Exit::StoreFailed` of the server.
 const STORE_FAILED: i32 = 5;
 
-const LOAD: Duration = Duration::from_millis(300);
+const LOAD_DURATION: Duration = Duration::from_millis(300);
 
 /// The time within which the server must exit after a failure of its log.
-const END_MAX: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
+pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
         Err(error) => {
             return not_run(format!("the library for fault injection can't be compiled: {error:#}"));
         }
     };
-    let mut rounds = Rounds::default();
+    let mut rounds = RoundRunner::default();
     for (round, fault) in (1..).zip(FAULTS) {
-        single_write(setup, &shim, fault, &mut rounds.faults).await?;
+        single_write(setup, &shim, fault, &mut rounds.violations).await?;
         under_load(setup, &shim, fault, round, &mut rounds).await?;
-        if !rounds.faults.is_empty() {
+        if !rounds.violations.is_empty() {
             break;
         }
     }
-    let counted = format!(
+    let summary = format!(
         "{} faults, each under one write and under load: {}; {}",
         2 * FAULTS.len(),
         FAULTS.join(", "),
-        rounds.text()
+        rounds.summary()
     );
-    Ok(Report::of(rounds.faults, counted))
+    Ok(TestReport::new(rounds.violations, summary))
 }
 
 /// Injects the fault into a single write, whose outcome must be reported as unknown.
@@ -53,7 +53,7 @@ async fn single_write(
     setup: &Setup,
     shim: &Shim,
     fault: &str,
-    faults: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     let (launch, trigger) =
         shim.launch(setup, &format!("single-write-{}", fault.replace(' ', "-")))?;
@@ -61,21 +61,21 @@ async fn single_write(
     request::put(&server.client, "before", "1".into()).await?;
     std::fs::write(&trigger, fault)?;
     match request::put(&server.client, "during", "2".into()).await {
-        Ok(()) => faults.push(format!("{fault}: the failed write was acknowledged")),
+        Ok(()) => violations.push(format!("{fault}: the failed write was acknowledged")),
         Err(error) => {
             // 504, or a connection that broke.
-            let told = error.outcome() == WriteOutcome::Unknown
+            let reported_unknown = error.outcome() == WriteOutcome::Unknown
                 && matches!(error.status(), None | Some(504));
-            if !told {
-                faults.push(format!("{fault}: the outcome of the failed write must be reported as unknown; got: {error:?}"));
+            if !reported_unknown {
+                violations.push(format!("{fault}: the outcome of the failed write must be reported as unknown; got: {error:?}"));
             }
         }
     }
-    expect_end(&mut server, fault, faults).await?;
+    expect_exit(&mut server, fault, violations).await?;
     std::fs::remove_file(&trigger)?;
     let server = Server::start(&launch).await?;
     if request::get(&server.client, "before").await?.as_deref() != Some(b"1".as_slice()) {
-        faults.push(format!("{fault}: the write before it is gone"));
+        violations.push(format!("{fault}: the write before it is gone"));
     }
     server.kill().await
 }
@@ -85,38 +85,38 @@ async fn under_load(
     shim: &Shim,
     fault: &str,
     round: u32,
-    rounds: &mut Rounds,
+    rounds: &mut RoundRunner,
 ) -> anyhow::Result<()> {
     let (launch, trigger) = shim.launch(setup, "load")?;
     let mut server = Server::start(&launch).await?;
-    rounds.listen(&server.client).await?;
-    let load = rounds.load(std::slice::from_ref(&server.client));
-    Rounds::until_all_kinds(&load, LOAD).await?;
+    rounds.watch(&server.client).await?;
+    let load = rounds.start_load(std::slice::from_ref(&server.client));
+    RoundRunner::wait_for_all_kinds(&load, LOAD_DURATION).await?;
     std::fs::write(&trigger, fault)?;
     let since = std::time::Instant::now();
-    expect_end(&mut server, fault, &mut rounds.faults).await?;
-    let (ops, shared) = rounds.crashed(load).await;
-    rounds.faults.extend(invalid_responses(fault, since, &ops, &shared));
+    expect_exit(&mut server, fault, &mut rounds.violations).await?;
+    let (ops, shared) = rounds.abort_load(load).await;
+    rounds.violations.extend(invalid_responses(fault, since, &ops, &shared));
     std::fs::remove_file(&trigger)?;
     let server = Server::start(&launch).await?;
     rounds.check(&server.client, round, &ops).await?;
-    rounds.check_repeats(&server.client, round).await?;
+    rounds.check_retries(&server.client, round).await?;
     server.kill().await
 }
 
-async fn expect_end(
+async fn expect_exit(
     server: &mut Server,
     fault: &str,
-    faults: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let begun = tokio::time::Instant::now();
+    let started_at = tokio::time::Instant::now();
     let status = server.process.wait().await?;
     if status.code() != Some(STORE_FAILED) {
-        faults
+        violations
             .push(format!("{fault}: the server ended with {status}, not with code {STORE_FAILED}"));
     }
-    if begun.elapsed() > END_MAX {
-        faults.push(format!("{fault}: the server took {:?} to end", begun.elapsed()));
+    if started_at.elapsed() > EXIT_TIMEOUT {
+        violations.push(format!("{fault}: the server took {:?} to end", started_at.elapsed()));
     }
     Ok(())
 }
@@ -126,15 +126,15 @@ fn invalid_responses(
     fault: &str,
     since: std::time::Instant,
     ops: &[Op],
-    shared: &Shared,
+    shared: &LoadState,
 ) -> Vec<String> {
     let acknowledged = ops.iter().filter(|op| op.invoked_at > since && is_applied(op));
-    let mut faults: Vec<String> = acknowledged
+    let mut violations: Vec<String> = acknowledged
         .map(|op| format!("{fault}: operation {} began after it and was acknowledged", op.id))
         .collect();
     let failures = shared.failures.lock();
     let wrong = failures.iter().filter(|(_, status)| matches!(status, 500 | 507));
-    faults
+    violations
         .extend(wrong.map(|(op, status)| format!("{fault}: operation {op} was answered {status}")));
-    faults
+    violations
 }

@@ -13,33 +13,33 @@ use crate::value;
 #[derive(Debug, Clone)]
 pub(crate) struct Op {
     pub(crate) id: u64,
-    pub(crate) writes: Vec<Write>,
+    pub(crate) writes: Vec<KeyWrite>,
     /// The expected revision of a conditional write.
     pub(crate) if_match: Option<u64>,
     /// The idempotency key.
-    pub(crate) idempotency: Option<String>,
+    pub(crate) idempotency_key: Option<String>,
     /// The logical time of its invocation, in the order of all invocations and responses.
     pub(crate) invoked: u64,
     pub(crate) invoked_at: Instant,
-    pub(crate) answer: Answer,
+    pub(crate) outcome: RequestOutcome,
 }
 
 /// A change to one key.
 #[derive(Debug, Clone)]
-pub(crate) struct Write {
+pub(crate) struct KeyWrite {
     pub(crate) key: String,
-    pub(crate) change: Change,
+    pub(crate) change: KeyChange,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum KeyChange {
     Put { length: usize, ttl: Option<Duration> },
     Delete,
 }
 
 /// The outcome of a request, as far as it is known.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Answer {
+pub(crate) enum RequestOutcome {
     /// No response, or one that says that the outcome is unknown.
     Unknown,
     /// The request had no effect, and will have none.
@@ -56,8 +56,8 @@ impl Op {
     /// The value that the request writes as item `item`.
     pub(crate) fn value(&self, item: usize) -> Option<Bytes> {
         match self.writes.get(item)?.change {
-            Change::Put { length, .. } => Some(value::value(self.id, item, length)),
-            Change::Delete => None,
+            KeyChange::Put { length, .. } => Some(value::value(self.id, item, length)),
+            KeyChange::Delete => None,
         }
     }
 }
@@ -65,11 +65,11 @@ impl Op {
 /// The requests since the last restart, and the counters for ids and logical time.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    inner: Mutex<Inner>,
+    inner: Mutex<JournalState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct JournalState {
     ops: Vec<Op>,
     next_id: u64,
     time: u64,
@@ -77,7 +77,7 @@ struct Inner {
 
 /// A handle to a recorded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ticket {
+pub(crate) struct RequestHandle {
     pub(crate) id: u64,
     index: usize,
 }
@@ -86,13 +86,13 @@ impl Journal {
     /// Records a request before it is sent. `again` is the id of the original request if this one repeats it.
     pub(crate) fn begin(
         &self,
-        again: Option<u64>,
-        writes: Vec<Write>,
+        retry_of: Option<u64>,
+        writes: Vec<KeyWrite>,
         if_match: Option<u64>,
-        idempotency: Option<String>,
-    ) -> Ticket {
+        idempotency_key: Option<String>,
+    ) -> RequestHandle {
         let mut inner = self.inner.lock();
-        let id = again.unwrap_or_else(|| {
+        let id = retry_of.unwrap_or_else(|| {
             inner.next_id += 1;
             inner.next_id
         });
@@ -103,30 +103,33 @@ impl Journal {
             id,
             writes,
             if_match,
-            idempotency,
+            idempotency_key,
             invoked,
             invoked_at: Instant::now(),
-            answer: Answer::Unknown,
+            outcome: RequestOutcome::Unknown,
         });
-        Ticket { id, index }
+        RequestHandle { id, index }
     }
 
     /// Records that the request was applied.
-    pub(crate) fn applied(&self, ticket: Ticket, revision: Option<u64>) {
+    pub(crate) fn applied(&self, handle: RequestHandle, revision: Option<u64>) {
         let mut inner = self.inner.lock();
         inner.time += 1;
         let completed = inner.time;
-        inner.set(ticket, Answer::Applied { revision, completed, completed_at: Instant::now() });
+        inner.set(
+            handle,
+            RequestOutcome::Applied { revision, completed, completed_at: Instant::now() },
+        );
     }
 
     /// Records that the request was not applied.
-    pub(crate) fn not_applied(&self, ticket: Ticket) {
-        self.inner.lock().set(ticket, Answer::NotApplied);
+    pub(crate) fn not_applied(&self, handle: RequestHandle) {
+        self.inner.lock().set(handle, RequestOutcome::NotApplied);
     }
 
     /// The recorded request.
-    pub(crate) fn op(&self, ticket: Ticket) -> Option<Op> {
-        self.inner.lock().ops.get(ticket.index).cloned()
+    pub(crate) fn op(&self, handle: RequestHandle) -> Option<Op> {
+        self.inner.lock().ops.get(handle.index).cloned()
     }
 
     /// Removes and returns all requests. All tasks that use the journal must have ended.
@@ -135,11 +138,11 @@ impl Journal {
     }
 }
 
-impl Inner {
-    fn set(&mut self, ticket: Ticket, answer: Answer) {
-        if let Some(op) = self.ops.get_mut(ticket.index) {
-            debug_assert_eq!(op.id, ticket.id, "a ticket outlived its journal");
-            op.answer = answer;
+impl JournalState {
+    fn set(&mut self, handle: RequestHandle, outcome: RequestOutcome) {
+        if let Some(op) = self.ops.get_mut(handle.index) {
+            debug_assert_eq!(op.id, handle.id, "a ticket outlived its journal");
+            op.outcome = outcome;
         }
     }
 }
@@ -152,18 +155,19 @@ pub(crate) fn keys(ops: &[Op]) -> BTreeSet<&str> {
 /// Treats responses after a power loss as unknown: a machine without power sends none. Here the process lives on for a moment, and
 /// Linux may report success for a sync that the shutdown interrupted (`jbd2_complete_transaction` does not check for an aborted journal
 /// if the transaction is gone).
-pub(crate) fn forget_answers_after(cut_at: Instant, ops: &mut [Op]) {
+pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [Op]) {
     for op in ops {
-        if matches!(op.answer, Answer::Applied { completed_at, .. } if completed_at > cut_at) {
-            op.answer = Answer::Unknown;
+        if matches!(op.outcome, RequestOutcome::Applied { completed_at, .. } if completed_at > cut_at)
+        {
+            op.outcome = RequestOutcome::Unknown;
         }
     }
 }
 
 /// The write unavailability: the longest time after this moment without an acknowledged write.
-pub(crate) fn longest_gap(ops: &[Op], since: Instant) -> Duration {
-    let acknowledged = ops.iter().filter_map(|op| match op.answer {
-        Answer::Applied { completed_at, .. } if completed_at > since => Some(completed_at),
+pub(crate) fn longest_write_outage(ops: &[Op], since: Instant) -> Duration {
+    let acknowledged = ops.iter().filter_map(|op| match op.outcome {
+        RequestOutcome::Applied { completed_at, .. } if completed_at > since => Some(completed_at),
         _ => None,
     });
     let mut times: Vec<_> = acknowledged.chain([since]).collect();

@@ -9,25 +9,25 @@ use anyhow::Context as _;
 use redis::{AsyncConnectionConfig, RedisResult, aio::MultiplexedConnection};
 use tokio::task::JoinSet;
 
-use crate::histories::random;
+use crate::histories::random_duration;
 use crate::server::Server;
 use crate::setup::Setup;
-use crate::summary::Report;
+use crate::summary::TestReport;
 
 const CLIENTS: usize = 8;
 /// The load runs for a random time in this range, once each client has had a step acknowledged.
 const LOAD_MS: std::ops::Range<u64> = 100..1_000;
-const WAIT_MAX: Duration = Duration::from_secs(60);
-const HOT: &str = "steps";
-const TRANSFER: &str =
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const HOT_KEY: &str = "steps";
+const TRANSFER_SCRIPT: &str =
     "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[3])";
 
-pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
+pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport> {
     let (mut launch, address) =
         (setup.launch("kill-pipelines")?, format!("127.0.0.1:{}", kvstore_testkit::free_port()?));
     launch.environment.insert("KVSTORE_REDIS_LISTEN", address.clone().into());
     let client = redis::Client::open(format!("redis://{address}"))?;
-    let (mut server, mut faults, mut transfers, mut steps) =
+    let (mut server, mut violations, mut transfers, mut steps) =
         (Server::start(&launch).await?, Vec::new(), 0, 0);
     for cycle in 1..=cycles {
         let (acknowledged, mut writers) =
@@ -38,19 +38,19 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
                 write(connection, &keys(cycle, number), acknowledged.get(number)?).await.err()
             });
         }
-        let all_write = async {
+        let all_started = async {
             while acknowledged.iter().any(|steps| steps.load(Ordering::SeqCst) == 0) {
                 kvstore_testkit::pause().await;
             }
         };
-        tokio::time::timeout(WAIT_MAX, all_write)
+        tokio::time::timeout(WAIT_TIMEOUT, all_started)
             .await
             .context("a client had no step acknowledged")?;
-        tokio::time::sleep(random(LOAD_MS)).await;
+        tokio::time::sleep(random_duration(LOAD_MS)).await;
         server.kill().await?;
         let errors =
             writers.join_all().await.into_iter().flatten().filter(|error| !error.is_io_error());
-        faults.extend(errors.map(|error| format!("cycle {cycle}: a client got {error}")));
+        violations.extend(errors.map(|error| format!("cycle {cycle}: a client got {error}")));
         server = Server::start(&launch).await?;
         let mut connection = connect(&client).await?;
         for (number, acknowledged) in
@@ -60,22 +60,22 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
                 redis::cmd("MGET").arg(&keys(cycle, number)).query_async(&mut connection).await?;
             let [from, to, x, y, last] = found.map(Option::unwrap_or_default);
             if from != -to || x != y || ![acknowledged, last, x, to, acknowledged + 1].is_sorted() {
-                faults.push(format!("cycle {cycle}: client {number} had {acknowledged} steps acknowledged, and its keys are {found:?}"));
+                violations.push(format!("cycle {cycle}: client {number} had {acknowledged} steps acknowledged, and its keys are {found:?}"));
             }
             (transfers, steps) = (transfers + to, steps + acknowledged);
         }
-        let counted: i64 = redis::cmd("GET").arg(HOT).query_async(&mut connection).await?;
-        faults.extend(
+        let counted: i64 = redis::cmd("GET").arg(HOT_KEY).query_async(&mut connection).await?;
+        violations.extend(
             (counted != transfers).then(|| {
                 format!("cycle {cycle}: the hot key has {counted} of {transfers} transfers")
             }),
         );
-        if !faults.is_empty() {
+        if !violations.is_empty() {
             break;
         }
     }
     server.stop().await?;
-    Ok(Report::of(faults, format!("{cycles} cycles, {steps} pipelines acknowledged")))
+    Ok(TestReport::new(violations, format!("{cycles} cycles, {steps} pipelines acknowledged")))
 }
 
 fn keys(cycle: u32, client: usize) -> [String; 5] {
@@ -86,7 +86,7 @@ fn keys(cycle: u32, client: usize) -> [String; 5] {
 async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
-        .set_response_timeout(Some(WAIT_MAX));
+        .set_response_timeout(Some(WAIT_TIMEOUT));
     let connected = async {
         loop {
             match client.get_multiplexed_async_connection_with_config(&config).await {
@@ -95,7 +95,7 @@ async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection
             }
         }
     };
-    tokio::time::timeout(WAIT_MAX, connected)
+    tokio::time::timeout(WAIT_TIMEOUT, connected)
         .await
         .context("the server does not speak Redis's protocol")
 }
@@ -116,10 +116,10 @@ async fn write(
                 .cmd("INCR")
                 .arg(to)
                 .cmd("INCR")
-                .arg(HOT)
+                .arg(HOT_KEY)
                 .cmd("EXEC");
         } else {
-            pipeline.cmd("EVAL").arg((TRANSFER, 3, from, to, HOT));
+            pipeline.cmd("EVAL").arg((TRANSFER_SCRIPT, 3, from, to, HOT_KEY));
         }
         pipeline.cmd("MSET").arg((x, step, y, step)).cmd("SET").arg((last, step, "PX", 9_000_500));
         pipeline.exec_async(&mut connection).await?;

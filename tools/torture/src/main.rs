@@ -20,12 +20,11 @@ mod journal;
 mod kill;
 mod kill_pipelines;
 mod linear;
-mod listener;
 mod mount;
 mod observe;
 mod postgres;
 mod power_loss;
-mod repeat;
+mod retries;
 mod round;
 mod server;
 mod setup;
@@ -36,6 +35,7 @@ mod sync_order;
 mod transactions;
 mod value;
 mod verify;
+mod watcher;
 mod workload;
 
 use std::process::ExitCode;
@@ -45,23 +45,23 @@ use clap::Parser as _;
 #[tokio::main]
 async fn main() -> ExitCode {
     let cli = cli::Cli::parse();
-    let parts = tokio::select! {
-        parts = cli::run(&cli) => parts,
+    let result = tokio::select! {
+        result = cli::run(&cli) => result,
         // Dropping the future of the tests ends their processes and mounts.
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminated() => Err(anyhow::anyhow!("terminated")),
+        _ = wait_for_sigterm() => Err(anyhow::anyhow!("terminated")),
     };
-    match parts {
+    match result {
         Ok(summary) => summary.print(),
         Err(error) => {
-            summary::say(&format!("kvstore-torture: aborted: {error:#}"));
+            summary::print_line(&format!("kvstore-torture: aborted: {error:#}"));
             ExitCode::from(2)
         }
     }
 }
 
 /// Waits for SIGTERM, or forever if no handler can be installed.
-async fn terminated() {
+async fn wait_for_sigterm() {
     match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()) {
         Ok(mut signal) => {
             signal.recv().await;

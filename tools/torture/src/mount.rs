@@ -1,4 +1,5 @@
-//! `Disk`: an ext4 file system in an image file, mounted through a loop device, whose power can be cut. It is unmounted when it is dropped.
+//! `LoopDisk`: an ext4 file system in an image file, mounted through a loop device, whose power can
+//! be cut. It is unmounted when it is dropped.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,20 +16,20 @@ const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587d;
 const NO_LOG_FLUSH: u32 = 2;
 
 /// A mounted disk image.
-pub(crate) struct Disk {
+pub(crate) struct LoopDisk {
     image: PathBuf,
     pub(crate) path: PathBuf,
     mounted: bool,
 }
 
-impl Disk {
+impl LoopDisk {
     /// Creates a disk image of `mib` MiB in `scratch`, and mounts it. The inner error is the reason why this machine can't do that.
     pub(crate) fn mounted(
         scratch: &Path,
         name: &str,
         mib: u64,
-    ) -> anyhow::Result<Result<Disk, String>> {
-        Disk::made(scratch, name, mib, &[])
+    ) -> anyhow::Result<Result<LoopDisk, String>> {
+        LoopDisk::create(scratch, name, mib, &[])
     }
 
     /// The same, with room for so many files and folders.
@@ -37,29 +38,29 @@ impl Disk {
         name: &str,
         mib: u64,
         inodes: u32,
-    ) -> anyhow::Result<Result<Disk, String>> {
-        Disk::made(scratch, name, mib, &["-N", &inodes.to_string()])
+    ) -> anyhow::Result<Result<LoopDisk, String>> {
+        LoopDisk::create(scratch, name, mib, &["-N", &inodes.to_string()])
     }
 
-    fn made(
+    fn create(
         scratch: &Path,
         name: &str,
         mib: u64,
         options: &[&str],
-    ) -> anyhow::Result<Result<Disk, String>> {
+    ) -> anyhow::Result<Result<LoopDisk, String>> {
         let image = scratch.join(format!("{name}.img"));
         let path = scratch.join(format!("{name}.mnt"));
         std::fs::create_dir_all(&path)?;
         File::create(&image)?.set_len(mib << 20)?;
-        let words = ["-q", "-F", "-m", "0"]
+        let arguments = ["-q", "-F", "-m", "0"]
             .iter()
             .chain(options)
             .map(AsRef::as_ref)
             .chain([image.as_os_str()]);
-        if let Err(error) = command("mkfs.ext4", words) {
+        if let Err(error) = run_command("mkfs.ext4", arguments) {
             return Ok(Err(format!("{error:#}")));
         }
-        let mut disk = Disk { image, path, mounted: false };
+        let mut disk = LoopDisk { image, path, mounted: false };
         match disk.mount() {
             Ok(()) => Ok(Ok(disk)),
             Err(error) => {
@@ -70,7 +71,7 @@ impl Disk {
 
     /// Mounts the image.
     pub(crate) fn mount(&mut self) -> anyhow::Result<()> {
-        command(
+        run_command(
             "mount",
             ["-o".as_ref(), "loop".as_ref(), self.image.as_os_str(), self.path.as_os_str()],
         )?;
@@ -80,7 +81,7 @@ impl Disk {
 
     /// Unmounts the image and releases its loop device.
     pub(crate) fn unmount(&mut self) -> anyhow::Result<()> {
-        command("umount", [self.path.as_os_str()])?;
+        run_command("umount", [self.path.as_os_str()])?;
         self.mounted = false;
         Ok(())
     }
@@ -101,16 +102,16 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         // The file system is busy while a server exits. A lazy unmount detaches it, and takes effect when the last file is closed.
         if self.mounted && self.unmount().is_err() {
-            let _ = command("umount", ["--lazy".as_ref(), self.path.as_os_str()]);
+            let _ = run_command("umount", ["--lazy".as_ref(), self.path.as_os_str()]);
         }
     }
 }
 
-fn command<'a>(
+fn run_command<'a>(
     program: &str,
     arguments: impl IntoIterator<Item = &'a OsStr>,
 ) -> anyhow::Result<()> {
@@ -119,7 +120,7 @@ fn command<'a>(
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("{program} cannot be started"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{program} failed: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{program} failed: {}", stderr.trim());
     Ok(())
 }

@@ -5,22 +5,22 @@ use std::time::Instant;
 use anyhow::Context as _;
 use kvstore_client::{Client, PageQuery};
 
-use crate::verify::{Contents, ReadEntry, ReadInterval};
+use crate::verify::{ReadEntry, ReadInterval, StoreContents};
 use crate::workload::{PREFIX, request};
 
 /// The contents of the store under the load's prefix, and the time of reading.
-pub(crate) struct Scan {
-    pub(crate) contents: Contents,
-    pub(crate) during: ReadInterval,
+pub(crate) struct StoreScan {
+    pub(crate) contents: StoreContents,
+    pub(crate) interval: ReadInterval,
 }
 
 /// One key in this many is also read by GET.
-const SAMPLE: usize = 8;
+const SAMPLE_EVERY: usize = 8;
 
 /// Reads all pages, and a sample of the keys by GET.
-pub(crate) async fn scan(client: &Client) -> anyhow::Result<Scan> {
+pub(crate) async fn scan(client: &Client) -> anyhow::Result<StoreScan> {
     let began = Instant::now();
-    let mut contents = Contents::new();
+    let mut contents = StoreContents::new();
     let query = PageQuery {
         prefix: Some(PREFIX.to_owned()),
         page_entries_max: Some(100),
@@ -33,21 +33,21 @@ pub(crate) async fn scan(client: &Client) -> anyhow::Result<Scan> {
             let read = ReadEntry {
                 revision: entry.revision.0,
                 value,
-                expires: entry.expires_at.is_some(),
+                has_ttl: entry.expires_at.is_some(),
             };
-            let again = contents.insert(entry.key.as_str().to_owned(), read);
-            anyhow::ensure!(again.is_none(), "the pages name {:?} twice", entry.key.as_str());
+            let duplicate = contents.insert(entry.key.as_str().to_owned(), read);
+            anyhow::ensure!(duplicate.is_none(), "the pages name {:?} twice", entry.key.as_str());
         }
     }
-    let during = ReadInterval { began, ended: Instant::now() };
-    for (name, entry) in contents.iter().filter(|(_, entry)| !entry.expires).step_by(SAMPLE) {
+    let interval = ReadInterval { began, ended: Instant::now() };
+    for (name, entry) in contents.iter().filter(|(_, entry)| !entry.has_ttl).step_by(SAMPLE_EVERY) {
         let value = request::get(client, name).await?;
         anyhow::ensure!(
             value.as_ref() == Some(&entry.value),
             "{name:?} read alone is not what the page said"
         );
     }
-    Ok(Scan { contents, during })
+    Ok(StoreScan { contents, interval })
 }
 
 /// Deletes the keys of earlier runs.

@@ -3,56 +3,56 @@
 
 use std::time::Instant;
 
-use crate::histories::random;
-use crate::journal::forget_answers_after;
-use crate::mount::Disk;
-use crate::round::Rounds;
+use crate::histories::random_duration;
+use crate::journal::discard_acks_after;
+use crate::mount::LoopDisk;
+use crate::round::RoundRunner;
 use crate::server::Server;
 use crate::setup::Setup;
-use crate::summary::{Report, not_run};
+use crate::summary::{TestReport, not_run};
 
 const DISK_MIB: u64 = 1_024;
 
 const LOAD_MS: std::ops::Range<u64> = 500..2_500;
 
-pub(crate) async fn run(setup: &Setup, cuts: u32) -> anyhow::Result<Report> {
-    let mut disk = match Disk::mounted(&setup.scratch, "power", DISK_MIB)? {
+pub(crate) async fn run(setup: &Setup, cuts: u32) -> anyhow::Result<TestReport> {
+    let mut disk = match LoopDisk::mounted(&setup.scratch, "power", DISK_MIB)? {
         Ok(disk) => disk,
-        Err(why) => return not_run(why),
+        Err(reason) => return not_run(reason),
     };
     let mut launch = setup.launch("power")?;
     launch.environment.insert("KVSTORE_FREE_SPACE_FLOOR_MB", "16".into());
     launch.data_dir = disk.path.join("data");
-    let mut rounds = Rounds::default();
+    let mut rounds = RoundRunner::default();
     for cut in 1..=cuts {
         let server = Server::start(&launch).await?;
-        rounds.listen(&server.client).await?;
-        let load = rounds.load(std::slice::from_ref(&server.client));
-        Rounds::until_all_kinds(&load, random(LOAD_MS)).await?;
-        // What it is told of after the power loss does not count: see `forget_answers_after`.
-        rounds.pause_listener().await;
+        rounds.watch(&server.client).await?;
+        let load = rounds.start_load(std::slice::from_ref(&server.client));
+        RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS)).await?;
+        // What it is told of after the power loss does not count: see `discard_acks_after`.
+        rounds.pause_watcher().await;
         let cut_at = Instant::now();
         if let Err(error) = disk.cut_power() {
             return not_run(format!("the file system cannot be shut down: {error:#}"));
         }
         // The server may have exited by itself by now. `kill` handles both cases.
-        let (mut ops, _) = rounds.crashed(load).await;
-        forget_answers_after(cut_at, &mut ops);
+        let (mut ops, _) = rounds.abort_load(load).await;
+        discard_acks_after(cut_at, &mut ops);
         server.kill().await?;
         disk.unmount()?;
         disk.mount()?;
         let server = Server::start(&launch).await?;
-        rounds.listen(&server.client).await?;
+        rounds.watch(&server.client).await?;
         rounds.check(&server.client, cut, &ops).await?;
         server.kill().await?;
         let server = Server::start(&launch).await?;
-        rounds.check_repeats(&server.client, cut).await?;
+        rounds.check_retries(&server.client, cut).await?;
         server.kill().await?;
-        if !rounds.faults.is_empty() {
+        if !rounds.violations.is_empty() {
             break;
         }
     }
     disk.unmount()?;
-    let counted = format!("{cuts} power cuts; {}", rounds.text());
-    Ok(Report::of(rounds.faults, counted))
+    let summary = format!("{cuts} power cuts; {}", rounds.summary());
+    Ok(TestReport::new(rounds.violations, summary))
 }

@@ -9,68 +9,71 @@ use kvstore_client::Client;
 use tokio::time::Instant;
 
 use crate::journal::{Journal, Op};
-use crate::listener::Listener;
-use crate::verify::{Baseline, Contents, verify};
-use crate::workload::{Counts, Load, Shape, Shared};
-use crate::{observe, repeat};
+use crate::verify::{Baseline, StoreContents, verify};
+use crate::watcher::FeedWatcher;
+use crate::workload::{AckCounts, LoadConfig, LoadState, RunningLoad};
+use crate::{observe, retries};
 
 /// The state of the test over many cycles with the same store.
 #[derive(Default)]
-pub(crate) struct Rounds {
+pub(crate) struct RoundRunner {
     journal: Arc<Journal>,
-    before: Baseline,
+    baseline: Baseline,
     /// Reads the change feed beside the load, where the store has one.
-    listener: Option<Listener>,
-    shape: Shape,
-    pub(crate) faults: Vec<String>,
+    watcher: Option<FeedWatcher>,
+    shape: LoadConfig,
+    pub(crate) violations: Vec<String>,
     /// Acknowledged requests of all cycles.
-    pub(crate) counts: Counts,
-    pub(crate) repeats_answered: u64,
-    pub(crate) repeats_unknown: u64,
+    pub(crate) counts: AckCounts,
+    pub(crate) retried_acknowledged: u64,
+    pub(crate) retried_unknown: u64,
     /// Requests without a response because of a crash.
     pub(crate) unknown: u64,
 }
 
 /// The time within which every kind of request must succeed.
-pub(crate) const ALL_KINDS_MAX: Duration = Duration::from_secs(30);
+pub(crate) const ALL_KINDS_TIMEOUT: Duration = Duration::from_secs(30);
 
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Rounds {
-    pub(crate) fn with_shape(shape: Shape) -> Self {
+impl RoundRunner {
+    pub(crate) fn with_shape(shape: LoadConfig) -> Self {
         Self { shape, ..Self::default() }
     }
 
     /// Lets a listener follow the changes: before the first load, and after a crash where it paused or the address is a new one.
-    pub(crate) async fn listen(&mut self, client: &Client) -> anyhow::Result<()> {
-        self.listener.get_or_insert_default().listen(client).await
+    pub(crate) async fn watch(&mut self, client: &Client) -> anyhow::Result<()> {
+        self.watcher.get_or_insert_default().watch(client).await
     }
 
     /// The listener reads nothing until the next `listen`.
-    pub(crate) async fn pause_listener(&mut self) {
-        if let Some(listener) = &mut self.listener {
-            listener.pause().await;
+    pub(crate) async fn pause_watcher(&mut self) {
+        if let Some(watcher) = &mut self.watcher {
+            watcher.pause().await;
         }
     }
 
     /// Starts the load.
-    pub(crate) fn load(&self, clients: &[Client]) -> Load {
-        Load::start(clients, &self.journal, self.shape)
+    pub(crate) fn start_load(&self, clients: &[Client]) -> RunningLoad {
+        RunningLoad::start(clients, &self.journal, self.shape)
     }
 
     /// Runs the load for at least `least`, and until every kind of request was acknowledged.
-    pub(crate) async fn until_all_kinds(load: &Load, least: Duration) -> anyhow::Result<()> {
-        tokio::time::sleep(least).await;
-        Rounds::until_all_kinds_since(load, &Counts::default(), ALL_KINDS_MAX).await
+    pub(crate) async fn wait_for_all_kinds(
+        load: &RunningLoad,
+        min_duration: Duration,
+    ) -> anyhow::Result<()> {
+        tokio::time::sleep(min_duration).await;
+        RoundRunner::wait_for_all_kinds_since(load, &AckCounts::default(), ALL_KINDS_TIMEOUT).await
     }
 
     /// Waits until every kind of request was acknowledged since the counts in `before`.
-    pub(crate) async fn until_all_kinds_since(
-        load: &Load,
-        before: &Counts,
-        longest: Duration,
+    pub(crate) async fn wait_for_all_kinds_since(
+        load: &RunningLoad,
+        before: &AckCounts,
+        timeout: Duration,
     ) -> anyhow::Result<()> {
-        let deadline = Instant::now() + longest;
+        let deadline = Instant::now() + timeout;
         loop {
             let missing = load.shared.counts.missing_since(before);
             if missing.is_empty() {
@@ -79,38 +82,39 @@ impl Rounds {
             let failures = load.shared.failures.lock().len();
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "no {} acknowledged within {longest:?} ({failures} failures)",
+                "no {} acknowledged within {timeout:?} ({failures} failures)",
                 missing.join(", no ")
             );
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Aborts the load after a crash, and returns its requests.
-    pub(crate) async fn crashed(&mut self, load: Load) -> (Vec<Op>, Arc<Shared>) {
-        let shared = load.end().await;
-        (self.take(&shared), shared)
+    pub(crate) async fn abort_load(&mut self, load: RunningLoad) -> (Vec<Op>, Arc<LoadState>) {
+        let shared = load.abort().await;
+        (self.collect_ops(&shared), shared)
     }
 
     /// Stops the load while the servers keep running: waits for requests in flight, and returns all requests.
-    pub(crate) async fn drained(&mut self, load: Load) -> anyhow::Result<Vec<Op>> {
+    pub(crate) async fn drain_load(&mut self, load: RunningLoad) -> anyhow::Result<Vec<Op>> {
         let shared = load.drain().await?;
-        Ok(self.take(&shared))
+        Ok(self.collect_ops(&shared))
     }
 
-    fn take(&mut self, shared: &Shared) -> Vec<Op> {
+    fn collect_ops(&mut self, shared: &LoadState) -> Vec<Op> {
         let ops = self.journal.take();
         self.counts.add_all(&shared.counts);
-        self.faults.append(&mut shared.faults.lock());
-        self.unknown +=
-            ops.iter().filter(|op| matches!(op.answer, crate::journal::Answer::Unknown)).count()
-                as u64;
+        self.violations.append(&mut shared.violations.lock());
+        self.unknown += ops
+            .iter()
+            .filter(|op| matches!(op.outcome, crate::journal::RequestOutcome::Unknown))
+            .count() as u64;
         ops
     }
 
     /// How many entries have expired, as the listener was told.
     pub(crate) fn expired(&self) -> u64 {
-        self.listener.as_ref().map_or(0, Listener::expired)
+        self.watcher.as_ref().map_or(0, FeedWatcher::expired)
     }
 
     /// Verifies the data after a crash against the journal, then retries idempotent requests.
@@ -120,11 +124,13 @@ impl Rounds {
         round: u32,
         ops: &[Op],
     ) -> anyhow::Result<()> {
-        let shown = self.compare(client, round, ops).await?;
-        let repeats = repeat::repeat(client, &self.journal, ops, &shown).await?;
-        self.faults.extend(repeats.faults.iter().map(|fault| format!("crash {round}: {fault}")));
-        self.repeats_answered += repeats.answered;
-        self.repeats_unknown += repeats.unknown;
+        let contents = self.compare(client, round, ops).await?;
+        let results = retries::retry_requests(client, &self.journal, ops, &contents).await?;
+        self.violations.extend(
+            results.violations.iter().map(|violation| format!("crash {round}: {violation}")),
+        );
+        self.retried_acknowledged += results.acknowledged;
+        self.retried_unknown += results.unknown;
         Ok(())
     }
 
@@ -134,45 +140,46 @@ impl Rounds {
         client: &Client,
         round: u32,
         ops: &[Op],
-    ) -> anyhow::Result<Contents> {
+    ) -> anyhow::Result<StoreContents> {
         let scan = observe::scan(client)
             .await
             .with_context(|| format!("reading the store after crash {round}"))?;
-        let faults = verify(&self.before, ops, &scan.contents, scan.during);
-        self.faults.extend(faults.iter().map(|fault| format!("crash {round}: {fault}")));
-        if let Some(listener) = &self.listener {
-            let differences = listener.compare(&scan.contents).await;
-            self.faults.extend(
+        let violations = verify(&self.baseline, ops, &scan.contents, scan.interval);
+        self.violations
+            .extend(violations.iter().map(|violation| format!("crash {round}: {violation}")));
+        if let Some(watcher) = &self.watcher {
+            let differences = watcher.compare(&scan.contents).await;
+            self.violations.extend(
                 differences.iter().map(|difference| format!("crash {round}: {difference}")),
             );
         }
-        self.before = self.before.after(ops, &scan.contents);
+        self.baseline = self.baseline.after(ops, &scan.contents);
         Ok(scan.contents)
     }
 
     /// Verifies the requests that the last check retried.
-    pub(crate) async fn check_repeats(
+    pub(crate) async fn check_retries(
         &mut self,
         client: &Client,
         round: u32,
     ) -> anyhow::Result<()> {
-        let repeated = self.journal.take();
-        self.check(client, round, &repeated).await
+        let retried = self.journal.take();
+        self.check(client, round, &retried).await
     }
 
     /// A summary of the counts.
-    pub(crate) fn text(&self) -> String {
-        let listener = self
-            .listener
+    pub(crate) fn summary(&self) -> String {
+        let watcher = self
+            .watcher
             .as_ref()
-            .map_or_else(String::new, |listener| format!("; {}", listener.text()));
+            .map_or_else(String::new, |watcher| format!("; {}", watcher.summary()));
         format!(
-            "{} acknowledged ({}); {} without an answer; repeated after a crash: {} answered before it, {} not{listener}",
+            "{} acknowledged ({}); {} without an answer; repeated after a crash: {} answered before it, {} not{watcher}",
             self.counts.total(),
-            self.counts.text(),
+            self.counts.summary(),
             self.unknown,
-            self.repeats_answered,
-            self.repeats_unknown
+            self.retried_acknowledged,
+            self.retried_unknown
         )
     }
 }

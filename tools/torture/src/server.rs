@@ -13,20 +13,20 @@ pub(crate) struct Server {
     pub(crate) process: Process,
     pub(crate) client: Client,
     /// The time from exec until the server listened.
-    pub(crate) started_in: Duration,
+    pub(crate) startup_time: Duration,
 }
 
 impl Server {
     /// Starts a server and waits until it listens.
     pub(crate) async fn start(launch: &Launch) -> anyhow::Result<Server> {
         let mut process = launch.start()?;
-        let listens =
+        let is_listening =
             || async { TcpStream::connect((Ipv4Addr::LOCALHOST, launch.port())).await.is_ok() };
-        let started_in = process.wait_ready(listens).await?;
+        let startup_time = process.wait_ready(is_listening).await?;
         Ok(Server {
             process,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
-            started_in,
+            startup_time,
         })
     }
 

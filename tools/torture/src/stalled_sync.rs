@@ -12,21 +12,21 @@ use tokio::time::{Instant, timeout};
 use crate::server::Server;
 use crate::setup::Setup;
 use crate::shim::Shim;
-use crate::summary::{Report, not_run};
+use crate::summary::{TestReport, not_run};
 use crate::workload::request;
 
 /// The time within which a question must be answered. The machine may have other work to do.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After 30 s the server reports a stall, and a write as unknown. It looks once a second.
-const REPORTED_MAX: Duration = Duration::from_secs(33);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(33);
 
 /// The time within which a write must succeed after the stall.
-const RETURN_MAX: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<Report> {
+pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<TestReport> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
         Err(error) => {
@@ -38,92 +38,88 @@ pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<Report
     let client = server.client.clone();
     request::put(&client, "before", "1".into()).await?;
     std::fs::write(&trigger, "stall")?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let writer = client.clone();
     let write =
         tokio::spawn(
             async move { (request::put(&writer, "during", "2".into()).await, Instant::now()) },
         );
-    let mut answers = Answers::default();
-    while began.elapsed() < stall && answers.faults.is_empty() {
-        answers.ask(&client, launch.port(), began).await;
-        tokio::time::sleep(ASK_EVERY).await;
+    let mut probes = ProbeResults::default();
+    while started_at.elapsed() < stall && probes.violations.is_empty() {
+        probes.probe(&client, launch.port(), started_at).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
-    let ended = Instant::now();
+    let stall_ended_at = Instant::now();
     std::fs::remove_file(&trigger)?;
-    let (answer, answered) = write.await?;
+    let (response, responded_at) = write.await?;
     server.process.check_running()?;
-    let mut faults = std::mem::take(&mut answers.faults);
-    if faults.is_empty() {
-        faults.extend(wrong_answer(&answer, answered < ended, stall));
+    let mut violations = std::mem::take(&mut probes.violations);
+    if violations.is_empty() {
+        violations.extend(check_write_response(&response, responded_at < stall_ended_at, stall));
     }
-    if stall > REPORTED_MAX
-        && faults.is_empty()
-        && answers.stalled_after.is_none_or(|after| after > REPORTED_MAX)
+    if stall > REPORT_TIMEOUT
+        && violations.is_empty()
+        && probes.stalled_after.is_none_or(|after| after > REPORT_TIMEOUT)
     {
-        faults.push(format!(
-            "health said `stalled` after {:?}, and should within {REPORTED_MAX:?}",
-            answers.stalled_after
+        violations.push(format!(
+            "health said `stalled` after {:?}, and should within {REPORT_TIMEOUT:?}",
+            probes.stalled_after
         ));
     }
-    let back = returns(&client, ended).await?;
+    let recovery_time = wait_for_recovery(&client, stall_ended_at).await?;
     if request::get(&client, "during").await?.as_deref() != Some(b"2".as_slice()) {
-        faults.push("the write whose sync stalled and succeeded is not there".to_owned());
+        violations.push("the write whose sync stalled and succeeded is not there".to_owned());
     }
     server.stop().await?;
-    let told = answers
+    let stall_report = probes
         .stalled_after
         .map_or_else(String::new, |after| format!(", `stalled` told after {after:.1?}"));
-    let counted = format!(
-        "{stall:?}{told}; meanwhile {} answers to reads, health and /livez, the slowest in {:.2?}; a write succeeded {back:.2?} after it",
-        answers.count, answers.slowest
+    let summary = format!(
+        "{stall:?}{stall_report}; meanwhile {} answers to reads, health and /livez, the slowest in {:.2?}; a write succeeded {recovery_time:.2?} after it",
+        probes.count, probes.slowest
     );
-    Ok(Report::of(faults, counted))
+    Ok(TestReport::new(violations, summary))
 }
 
 /// Answers to what is asked during the stall.
 #[derive(Default)]
-struct Answers {
+struct ProbeResults {
     count: u32,
     slowest: Duration,
     /// When health first said `stalled`.
     stalled_after: Option<Duration>,
-    faults: Vec<String>,
+    violations: Vec<String>,
 }
 
-impl Answers {
-    async fn ask(&mut self, client: &Client, port: u16, began: Instant) {
+impl ProbeResults {
+    async fn probe(&mut self, client: &Client, port: u16, started_at: Instant) {
         let read = async { request::get(client, "before").await?.context("the value is gone") };
-        self.timed("a read", began, read).await;
-        self.timed("/livez", began, livez(port)).await;
+        self.timed("a read", started_at, read).await;
+        self.timed("/livez", started_at, livez(port)).await;
         let health = async { Ok(client.health().await?) };
-        let state = self.timed("health", began, health).await.and_then(|health| {
+        let state = self.timed("health", started_at, health).await.and_then(|health| {
             let state = health.document.pointer("/storage/state")?.as_str()?;
             Some(state.to_owned())
         });
         if state.as_deref() == Some("stalled") {
-            self.stalled_after.get_or_insert_with(|| began.elapsed());
+            self.stalled_after.get_or_insert_with(|| started_at.elapsed());
         }
     }
 
     async fn timed<T>(
         &mut self,
-        what: &str,
-        began: Instant,
-        answer: impl Future<Output = anyhow::Result<T>>,
+        description: &str,
+        started_at: Instant,
+        response: impl Future<Output = anyhow::Result<T>>,
     ) -> Option<T> {
-        let (asked, at) = (Instant::now(), began.elapsed());
-        let answer = timeout(ANSWER_MAX, answer).await;
+        let (sent_at, at) = (Instant::now(), started_at.elapsed());
+        let response = timeout(PROBE_TIMEOUT, response).await;
         self.count += 1;
-        self.slowest = self.slowest.max(asked.elapsed());
-        match answer {
-            Ok(Ok(answer)) => return Some(answer),
-            Ok(Err(error)) => {
-                self.faults.push(format!("{what}, {at:.1?} after the sync began: {error:#}"))
-            }
-            Err(_) => self.faults.push(format!(
-                "{what}, asked {at:.1?} after the sync began, had no answer within {ANSWER_MAX:?}"
-            )),
+        self.slowest = self.slowest.max(sent_at.elapsed());
+        match response {
+            Ok(Ok(response)) => return Some(response),
+            Ok(Err(error)) => self.violations.push(format!("{description}, {at:.1?} after the sync began: {error:#}")),
+            Err(_) => self.violations.push(format!("{description}, asked {at:.1?} after the sync began, had no answer within {PROBE_TIMEOUT:?}")),
         }
         None
     }
@@ -138,23 +134,25 @@ async fn livez(port: u16) -> anyhow::Result<()> {
                 .as_bytes(),
         )
         .await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    anyhow::ensure!(answer.starts_with("HTTP/1.1 200 "), "answered {answer:?}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    anyhow::ensure!(response.starts_with("HTTP/1.1 200 "), "answered {response:?}");
     Ok(())
 }
 
 /// What is wrong with the answer to the write that waited for the sync.
-fn wrong_answer(
-    answer: &Result<(), ClientError>,
+fn check_write_response(
+    response: &Result<(), ClientError>,
     is_early: bool,
     stall: Duration,
 ) -> Option<String> {
-    match answer {
+    match response {
         Ok(()) if is_early => Some("a write was acknowledged before its sync had ended".to_owned()),
-        Ok(()) if stall > REPORTED_MAX => Some(format!("a write waited {stall:?} for its answer")),
+        Ok(()) if stall > REPORT_TIMEOUT => {
+            Some(format!("a write waited {stall:?} for its answer"))
+        }
         Err(error)
-            if stall < REPORTED_MAX || !is_early || error.outcome() != WriteOutcome::Unknown =>
+            if stall < REPORT_TIMEOUT || !is_early || error.outcome() != WriteOutcome::Unknown =>
         {
             Some(format!("the write that waited for the sync was answered: {error:?}"))
         }
@@ -163,14 +161,14 @@ fn wrong_answer(
 }
 
 /// Waits until a write succeeds, and returns the time since the stall ended.
-async fn returns(client: &Client, ended: Instant) -> anyhow::Result<Duration> {
+async fn wait_for_recovery(client: &Client, stall_ended_at: Instant) -> anyhow::Result<Duration> {
     loop {
         match request::put(client, "after", "3".into()).await {
-            Ok(()) => return Ok(ended.elapsed()),
-            Err(error) if ended.elapsed() > RETURN_MAX => {
+            Ok(()) => return Ok(stall_ended_at.elapsed()),
+            Err(error) if stall_ended_at.elapsed() > RECOVERY_TIMEOUT => {
                 return Err(error).context("a write after the stall");
             }
-            Err(_) => tokio::time::sleep(ASK_EVERY).await,
+            Err(_) => tokio::time::sleep(PROBE_INTERVAL).await,
         }
     }
 }

@@ -4,11 +4,11 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 /// The result of a test.
-pub(crate) enum Report {
+pub(crate) enum TestReport {
     /// No violation was found. The text holds the counts.
     Passed(String),
     /// These guarantees were violated.
-    Broken(Vec<String>),
+    Failed(Vec<String>),
     /// The reason why the test can't run on this machine.
     NotRun(String),
 }
@@ -16,47 +16,47 @@ pub(crate) enum Report {
 /// The results so far, in order.
 #[derive(Default)]
 pub(crate) struct Summary {
-    rows: Vec<(&'static str, Report)>,
+    rows: Vec<(&'static str, TestReport)>,
 }
 
 /// The maximum number of printed faults per test.
-const FAULTS_SHOWN: usize = 20;
+const MAX_VIOLATIONS_SHOWN: usize = 20;
 
 impl Summary {
     /// Adds a result. An error of the test itself counts as a failure, since the test has shown nothing.
-    pub(crate) fn add(&mut self, part: &'static str, result: anyhow::Result<Report>) {
+    pub(crate) fn add(&mut self, test_name: &'static str, result: anyhow::Result<TestReport>) {
         let report = result.unwrap_or_else(|error| {
-            Report::Broken(vec![format!("the test was aborted: {error:#}")])
+            TestReport::Failed(vec![format!("the test was aborted: {error:#}")])
         });
-        say(&format!("{part}: {}", report.line()));
-        if let Report::Broken(faults) = &report {
-            for fault in faults.iter().take(FAULTS_SHOWN) {
-                say(&format!("  - {fault}"));
+        print_line(&format!("{test_name}: {}", report.line()));
+        if let TestReport::Failed(violations) = &report {
+            for violation in violations.iter().take(MAX_VIOLATIONS_SHOWN) {
+                print_line(&format!("  - {violation}"));
             }
         }
-        self.rows.push((part, report));
+        self.rows.push((test_name, report));
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.rows.iter().any(|(_, report)| matches!(report, Report::Broken(_)))
+        self.rows.iter().any(|(_, report)| matches!(report, TestReport::Failed(_)))
     }
 
     /// Prints the table and returns the exit code.
     pub(crate) fn print(&self) -> ExitCode {
-        say("\n| Part | Result |\n|---|---|");
-        for (part, report) in &self.rows {
-            say(&format!("| {part} | {} |", report.line()));
+        print_line("\n| Part | Result |\n|---|---|");
+        for (test_name, report) in &self.rows {
+            print_line(&format!("| {test_name} | {} |", report.line()));
         }
-        for (part, report) in &self.rows {
-            if let Report::NotRun(why) = report {
-                say(&format!("NOT RUN: {part}: {why}"));
+        for (test_name, report) in &self.rows {
+            if let TestReport::NotRun(reason) = report {
+                print_line(&format!("NOT RUN: {test_name}: {reason}"));
             }
         }
-        ExitCode::from(self.code())
+        ExitCode::from(self.exit_code())
     }
 
-    fn code(&self) -> u8 {
-        let not_run = self.rows.iter().any(|(_, report)| matches!(report, Report::NotRun(_)));
+    fn exit_code(&self) -> u8 {
+        let not_run = self.rows.iter().any(|(_, report)| matches!(report, TestReport::NotRun(_)));
         match (self.has_failed(), not_run || self.rows.is_empty()) {
             (true, _) => 1,
             (false, true) => 3,
@@ -65,60 +65,67 @@ impl Summary {
     }
 }
 
-impl Report {
-    /// `Passed` with `counted`, or `Broken` if there are faults.
-    pub(crate) fn of(faults: Vec<String>, counted: String) -> Report {
-        if faults.is_empty() { Report::Passed(counted) } else { Report::Broken(faults) }
+impl TestReport {
+    /// `Passed` with `counted`, or `Failed` if there are faults.
+    pub(crate) fn new(violations: Vec<String>, summary: String) -> TestReport {
+        if violations.is_empty() {
+            TestReport::Passed(summary)
+        } else {
+            TestReport::Failed(violations)
+        }
     }
 
     /// Adds faults to the result.
-    pub(crate) fn with(self, more: Vec<String>) -> Report {
+    pub(crate) fn with_violations(self, more: Vec<String>) -> TestReport {
         match self {
-            Report::Broken(mut faults) => {
-                faults.extend(more);
-                Report::Broken(faults)
+            TestReport::Failed(mut violations) => {
+                violations.extend(more);
+                TestReport::Failed(violations)
             }
             report if more.is_empty() => report,
-            _ => Report::Broken(more),
+            _ => TestReport::Failed(more),
         }
     }
 
     fn line(&self) -> String {
         match self {
-            Report::Passed(counted) => format!("passed: {counted}"),
-            Report::Broken(faults) => format!("BROKEN: {} faults", faults.len()),
-            Report::NotRun(why) => format!("NOT RUN: {why}"),
+            TestReport::Passed(summary) => format!("passed: {summary}"),
+            TestReport::Failed(violations) => format!("BROKEN: {} faults", violations.len()),
+            TestReport::NotRun(reason) => format!("NOT RUN: {reason}"),
         }
     }
 }
 
 /// Prints a line to stdout. A closed pipe is ignored, so that the run continues.
-pub(crate) fn say(line: &str) {
+pub(crate) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// The result of a test that can't run on this machine.
-pub(crate) fn not_run(why: impl std::fmt::Display) -> anyhow::Result<Report> {
-    Ok(Report::NotRun(why.to_string()))
+pub(crate) fn not_run(reason: impl std::fmt::Display) -> anyhow::Result<TestReport> {
+    Ok(TestReport::NotRun(reason.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn code(reports: Vec<Report>) -> u8 {
-        Summary { rows: reports.into_iter().map(|report| ("part", report)).collect() }.code()
+    fn exit_code(reports: Vec<TestReport>) -> u8 {
+        Summary { rows: reports.into_iter().map(|report| ("part", report)).collect() }.exit_code()
     }
 
     #[test]
-    fn the_exit_code_tells_broken_from_not_run() {
-        let passed = || Report::Passed(String::new());
-        assert_eq!(code(vec![passed(), passed()]), 0);
-        assert_eq!(code(vec![passed(), Report::NotRun(String::new())]), 3);
+    fn exit_code_distinguishes_failed_from_not_run() {
+        let passed = || TestReport::Passed(String::new());
+        assert_eq!(exit_code(vec![passed(), passed()]), 0);
+        assert_eq!(exit_code(vec![passed(), TestReport::NotRun(String::new())]), 3);
         assert_eq!(
-            code(vec![Report::NotRun(String::new()), Report::Broken(vec![String::new()])]),
+            exit_code(vec![
+                TestReport::NotRun(String::new()),
+                TestReport::Failed(vec![String::new()])
+            ]),
             1
         );
-        assert_eq!(code(vec![]), 3, "nothing ran");
+        assert_eq!(exit_code(vec![]), 3, "nothing ran");
     }
 }

@@ -10,7 +10,7 @@ pub(crate) fn value(op: u64, item: usize, length: usize) -> Bytes {
     // Every third operation writes binary data, which the API encodes differently from text.
     let text = !op.is_multiple_of(3);
     while bytes.len() < length {
-        state = step(state);
+        state = splitmix64(state);
         let byte = state.to_le_bytes()[3];
         bytes.push(if text { b'a' + byte % 26 } else { byte });
     }
@@ -30,7 +30,7 @@ fn number(part: &[u8], name: &str) -> Option<u64> {
 }
 
 /// SplitMix64 (Steele, Lea, Flood 2014): one step and its mix.
-fn step(state: u64) -> u64 {
+fn splitmix64(state: u64) -> u64 {
     let mut z = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_names_its_author_and_differs_from_every_other() {
+    fn value_identifies_its_writer_and_is_unique() {
         for op in [0, 1, 2, 3, 1_000_000] {
             assert_eq!(author(&value(op, 7, 100)), Some((op, 7)));
             assert_eq!(value(op, 7, 5_000), value(op, 7, 5_000));

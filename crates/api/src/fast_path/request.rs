@@ -12,10 +12,10 @@ use crate::operation::KV;
 /// Bytes of a head, and of a body, at most.
 const PART_BYTES_MAX: usize = 4 << 10;
 /// Header fields.
-const FIELDS_MAX: usize = 24;
+const HEADER_COUNT_MAX: usize = 24;
 
 /// Fields that most clients and proxies send, and that change nothing in the answer.
-const WITHOUT_EFFECT: [&str; 13] = [
+const IGNORED_HEADERS: [&str; 13] = [
     "user-agent",
     "accept-encoding",
     "accept-language",
@@ -31,14 +31,14 @@ const WITHOUT_EFFECT: [&str; 13] = [
     "x-real-ip",
 ];
 /// Fields by which hyper frames messages and closes connections, beside those that are read here.
-const OF_FRAMING: [&str; 7] =
+const FRAMING_HEADERS: [&str; 7] =
     ["transfer-encoding", "expect", "upgrade", "te", "trailer", "keep-alive", "proxy-connection"];
 
 /// What bytes begin with.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Parsed<'a> {
+pub(super) enum ParsedRequest<'a> {
     /// A whole request.
-    Plain(Plain<'a>),
+    Simple(SimpleRequest<'a>),
     /// A part of what may be one. Whether the head is whole.
     Partial(bool),
     /// Something else.
@@ -47,9 +47,9 @@ pub(super) enum Parsed<'a> {
 
 /// A plain request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Plain<'a> {
+pub(super) struct SimpleRequest<'a> {
     /// How it can be answered.
-    pub(super) shape: Shape,
+    pub(super) kind: SimpleRequestKind,
     /// What the path has behind the beginning that all keys share.
     pub(super) key: &'a str,
     pub(super) host: &'a [u8],
@@ -61,43 +61,47 @@ pub(super) struct Plain<'a> {
 
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum SimpleRequestKind {
     /// An entry as JSON, without conditions.
     Get,
     /// To store what a JSON body says, without conditions.
     Put,
     /// Anything that the views must look at.
-    Special,
+    General,
 }
 
 /// Whether a request's path is that of a key and has no query: most of what hyper is left with is told by that alone.
-pub(super) fn is_about_one_key(bytes: &[u8]) -> bool {
+pub(super) fn targets_single_key(bytes: &[u8]) -> bool {
     let target = bytes.splitn(3, |byte| *byte == b' ').nth(1);
     target.is_some_and(|target| target.starts_with(KV.as_bytes()) && !target.contains(&b'?'))
 }
 
 /// Looks at the first request of some bytes.
-pub(super) fn parse(bytes: &[u8]) -> Parsed<'_> {
-    let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
+pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
+    let mut fields = [httparse::EMPTY_HEADER; HEADER_COUNT_MAX];
     let mut request = httparse::Request::new(&mut fields);
-    let head = match request.parse(bytes) {
-        Ok(Status::Complete(head)) if head <= PART_BYTES_MAX => head,
-        Ok(Status::Partial) if bytes.len() <= PART_BYTES_MAX => return Parsed::Partial(false),
-        _ => return Parsed::Other,
-    };
-    let Some(Head { shape, key, host, authorization, length }) = Head::of(&request) else {
-        return Parsed::Other;
-    };
-    match (bytes.get(head..head + length), bytes.get(..head + length)) {
-        (Some(body), Some(bytes)) => {
-            Parsed::Plain(Plain { shape, key, host, authorization, body, bytes })
+    let header_len = match request.parse(bytes) {
+        Ok(Status::Complete(header_len)) if header_len <= PART_BYTES_MAX => header_len,
+        Ok(Status::Partial) if bytes.len() <= PART_BYTES_MAX => {
+            return ParsedRequest::Partial(false);
         }
-        _ => Parsed::Partial(true),
+        _ => return ParsedRequest::Other,
+    };
+    let Some(SimpleRequestHeaders { kind, key, host, authorization, length }) =
+        SimpleRequestHeaders::from_request(&request)
+    else {
+        return ParsedRequest::Other;
+    };
+    match (bytes.get(header_len..header_len + length), bytes.get(..header_len + length)) {
+        (Some(body), Some(bytes)) => {
+            ParsedRequest::Simple(SimpleRequest { kind, key, host, authorization, body, bytes })
+        }
+        _ => ParsedRequest::Partial(true),
     }
 }
 
-struct Head<'a> {
-    shape: Shape,
+struct SimpleRequestHeaders<'a> {
+    kind: SimpleRequestKind,
     key: &'a str,
     host: &'a [u8],
     authorization: Option<&'a [u8]>,
@@ -105,51 +109,53 @@ struct Head<'a> {
     length: usize,
 }
 
-impl<'a> Head<'a> {
-    fn of(request: &httparse::Request<'_, 'a>) -> Option<Self> {
+impl<'a> SimpleRequestHeaders<'a> {
+    fn from_request(request: &httparse::Request<'_, 'a>) -> Option<Self> {
         let (method, path) = (request.method?, request.path?);
         let key = path.strip_prefix(KV).filter(|key| {
-            request.version == Some(1) && !key.is_empty() && key.bytes().all(is_plain)
+            request.version == Some(1)
+                && !key.is_empty()
+                && key.bytes().all(is_unambiguous_path_byte)
         })?;
         if !matches!(method, "GET" | "PUT" | "PATCH" | "DELETE") {
             return None;
         }
-        let (mut host, mut authorization, mut length, mut is_json, mut is_special) =
+        let (mut host, mut authorization, mut length, mut is_json, mut needs_handler) =
             (None, None, None, false, false);
         for Header { name, value } in request.headers.iter() {
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             if is("host") {
                 host.replace(*value).is_none().then_some(())?;
             } else if is("content-length") {
-                length.replace(length_of(value)?).is_none().then_some(())?;
+                length.replace(parse_content_length(value)?).is_none().then_some(())?;
             } else if is("connection") {
                 value.eq_ignore_ascii_case(b"keep-alive").then_some(())?;
-            } else if OF_FRAMING.iter().any(|known| is(known)) {
+            } else if FRAMING_HEADERS.iter().any(|known| is(known)) {
                 return None;
             } else if is("authorization") {
-                is_special |= authorization.replace(*value).is_some();
+                needs_handler |= authorization.replace(*value).is_some();
             } else if is("content-type") {
-                is_special |= is_json || *value != b"application/json";
+                needs_handler |= is_json || *value != b"application/json";
                 is_json = true;
             } else if is("accept") {
-                is_special |= *value != b"*/*" && *value != b"application/json";
+                needs_handler |= *value != b"*/*" && *value != b"application/json";
             } else {
-                is_special |= !WITHOUT_EFFECT.iter().any(|known| is(known));
+                needs_handler |= !IGNORED_HEADERS.iter().any(|known| is(known));
             }
         }
-        let shape = match method {
+        let kind = match method {
             "GET" if length.unwrap_or(0) > 0 => return None,
-            _ if is_special => Shape::Special,
-            "GET" => Shape::Get,
-            "PUT" if is_json => Shape::Put,
-            _ => Shape::Special,
+            _ if needs_handler => SimpleRequestKind::General,
+            "GET" => SimpleRequestKind::Get,
+            "PUT" if is_json => SimpleRequestKind::Put,
+            _ => SimpleRequestKind::General,
         };
-        Some(Self { shape, key, host: host?, authorization, length: length.unwrap_or(0) })
+        Some(Self { kind, key, host: host?, authorization, length: length.unwrap_or(0) })
     }
 }
 
 /// Whether a byte means the same to every reader of a path.
-const fn is_plain(byte: u8) -> bool {
+const fn is_unambiguous_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(
             byte,
@@ -157,16 +163,16 @@ const fn is_plain(byte: u8) -> bool {
         )
 }
 
-fn length_of(digits: &[u8]) -> Option<usize> {
+fn parse_content_length(digits: &[u8]) -> Option<usize> {
     let is_short = (1..=4).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
     let length = std::str::from_utf8(digits).ok().filter(|_| is_short)?.parse().ok()?;
     (length <= PART_BYTES_MAX).then_some(length)
 }
 
-impl Plain<'_> {
+impl SimpleRequest<'_> {
     /// The same as the views take it.
-    pub(super) fn request(&self) -> Option<Request<Body>> {
-        let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
+    pub(super) fn to_http_request(&self) -> Option<Request<Body>> {
+        let mut fields = [httparse::EMPTY_HEADER; HEADER_COUNT_MAX];
         let mut parsed = httparse::Request::new(&mut fields);
         parsed.parse(self.bytes).ok()?;
         let mut headers = HeaderMap::with_capacity(parsed.headers.len());
@@ -178,11 +184,11 @@ impl Plain<'_> {
         }
         let body =
             if self.body.is_empty() { Body::empty() } else { Body::from(self.body.to_vec()) };
-        let mut request = Request::new(body);
-        *request.method_mut() = Method::from_bytes(parsed.method?.as_bytes()).ok()?;
-        *request.uri_mut() = Uri::try_from(parsed.path?).ok()?;
-        *request.headers_mut() = headers;
-        Some(request)
+        let mut to_http_request = Request::new(body);
+        *to_http_request.method_mut() = Method::from_bytes(parsed.method?.as_bytes()).ok()?;
+        *to_http_request.uri_mut() = Uri::try_from(parsed.path?).ok()?;
+        *to_http_request.headers_mut() = headers;
+        Some(to_http_request)
     }
 }
 
@@ -190,47 +196,59 @@ impl Plain<'_> {
 mod tests {
     use super::*;
 
-    fn shape(head: &str, body: &str) -> Option<Shape> {
+    fn kind(head: &str, body: &str) -> Option<SimpleRequestKind> {
         let bytes = format!("{}\r\n\r\n{body}", head.replace('\n', "\r\n"));
         match parse(bytes.as_bytes()) {
-            Parsed::Plain(plain) => {
+            ParsedRequest::Simple(simple) => {
                 assert_eq!(
-                    (plain.body, plain.bytes.len()),
+                    (simple.body, simple.bytes.len()),
                     (body.as_bytes(), bytes.len()),
                     "{head}"
                 );
-                Some(plain.shape)
+                Some(simple.kind)
             }
-            Parsed::Partial(_) | Parsed::Other => None,
+            ParsedRequest::Partial(_) | ParsedRequest::Other => None,
         }
     }
 
     #[test]
-    fn requests_of_common_clients_are_plain() {
+    fn requests_from_common_clients_use_the_fast_path() {
         let get = "GET /kv-store/v1/kv/user:1/ HTTP/1.1\nHost: localhost:8000";
         let put = "PUT /kv-store/v1/kv/a%2Fb/ HTTP/1.1\nhost: x\ncontent-type: application/json\ncontent-length: 13";
         for (head, body, expected) in [
-            (get.to_owned(), "", Some(Shape::Get)),
-            (format!("{get}\nUser-Agent: curl/7.88.1\nAccept: */*"), "", Some(Shape::Get)),
+            (get.to_owned(), "", Some(SimpleRequestKind::Get)),
+            (
+                format!("{get}\nUser-Agent: curl/7.88.1\nAccept: */*"),
+                "",
+                Some(SimpleRequestKind::Get),
+            ),
             (
                 format!(
                     "{get}\nAccept-Encoding: identity\nConnection: keep-alive\nAuthorization: Bearer a"
                 ),
                 "",
-                Some(Shape::Get),
+                Some(SimpleRequestKind::Get),
             ),
-            (format!("{get}\nIf-None-Match: \"5\""), "", Some(Shape::Special)),
-            (format!("{get}\nX-Request-ID: 5"), "", Some(Shape::Special)),
-            (put.to_owned(), "{\"value\":\"a\"}", Some(Shape::Put)),
-            (format!("{put}\nIdempotency-Key: 5"), "{\"value\":\"a\"}", Some(Shape::Special)),
-            ("DELETE /kv-store/v1/kv/a HTTP/1.1\nHost: x".to_owned(), "", Some(Shape::Special)),
+            (format!("{get}\nIf-None-Match: \"5\""), "", Some(SimpleRequestKind::General)),
+            (format!("{get}\nX-Request-ID: 5"), "", Some(SimpleRequestKind::General)),
+            (put.to_owned(), "{\"value\":\"a\"}", Some(SimpleRequestKind::Put)),
+            (
+                format!("{put}\nIdempotency-Key: 5"),
+                "{\"value\":\"a\"}",
+                Some(SimpleRequestKind::General),
+            ),
+            (
+                "DELETE /kv-store/v1/kv/a HTTP/1.1\nHost: x".to_owned(),
+                "",
+                Some(SimpleRequestKind::General),
+            ),
         ] {
-            assert_eq!(shape(&head, body), expected, "{head}");
+            assert_eq!(kind(&head, body), expected, "{head}");
         }
     }
 
     #[test]
-    fn a_framing_with_two_readings_is_left_to_hyper() {
+    fn ambiguous_framing_is_left_to_hyper() {
         let get = "GET /kv-store/v1/kv/a/ HTTP/1.1";
         for head in [
             "GET /kv-store/v1/kv/a/ HTTP/1.0\nHost: x".to_owned(),
@@ -252,24 +270,24 @@ mod tests {
             "POST /kv-store/v1/kv/batch/ HTTP/1.1\nHost: x\nContent-Length: 0".to_owned(),
             "HEAD /kv-store/v1/kv/a/ HTTP/1.1\nHost: x".to_owned(),
         ] {
-            assert_eq!(shape(&head, ""), None, "{head}");
+            assert_eq!(kind(&head, ""), None, "{head}");
         }
     }
 
     #[test]
-    fn a_part_of_a_plain_request_is_waited_for() {
+    fn incomplete_request_is_reported_as_partial() {
         let whole = b"PUT /kv-store/v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}";
         for end in 0..whole.len() {
             assert_eq!(
                 parse(&whole[..end]),
-                Parsed::Partial(end + 2 >= whole.len()),
+                ParsedRequest::Partial(end + 2 >= whole.len()),
                 "{end} bytes"
             );
         }
         assert_eq!(
             parse(b"PUT /kv-store/v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\n\r\n"),
-            Parsed::Other
+            ParsedRequest::Other
         );
-        assert_eq!(parse(b"\x16\x03\x01"), Parsed::Other, "TLS");
+        assert_eq!(parse(b"\x16\x03\x01"), ParsedRequest::Other, "TLS");
     }
 }

@@ -2,7 +2,8 @@
 
 use http::Method;
 use utoipa::openapi::{
-    Components, Header, ObjectBuilder, Ref, RefOr, Response, Type, path::Operation as Described,
+    Components, Header, ObjectBuilder, Ref, RefOr, Response, Type,
+    path::Operation as OpenApiOperation,
 };
 
 use crate::operation::Route;
@@ -32,7 +33,7 @@ const HEADERS: [(&str, &str, &str); 19] = [
 ];
 
 /// Adds the headers to the parts that the document shares.
-pub(super) fn share(components: &mut Components) {
+pub(super) fn add_components(components: &mut Components) {
     for (name, description, example) in HEADERS {
         let mut header = Header::new(ObjectBuilder::new().schema_type(Type::String));
         header.description = Some(description.to_owned());
@@ -42,32 +43,32 @@ pub(super) fn share(components: &mut Components) {
 }
 
 /// Adds the headers of each answer: those that the operation's view names, and those that all of its kind have.
-pub(super) fn describe(described: &mut Described, route: &Route) {
-    let responses = &mut described.responses.responses;
-    let told = |response: &RefOr<Response>| match response {
+pub(super) fn add_to_operation(operation: &mut OpenApiOperation, route: &Route) {
+    let responses = &mut operation.responses.responses;
+    let header_names = |response: &RefOr<Response>| match response {
         RefOr::T(response) => response.headers.keys().cloned().collect(),
         RefOr::Ref(_) => Vec::new(),
     };
-    let own: Vec<String> = responses.values().flat_map(told).collect();
+    let declared: Vec<String> = responses.values().flat_map(header_names).collect();
     for (status, response) in responses {
         let (Ok(status), RefOr::T(response)) = (status.parse::<u16>(), response) else { continue };
-        let own = own.iter().map(String::as_str).filter(|_| status < 400);
+        let declared = declared.iter().map(String::as_str).filter(|_| status < 400);
         let reference = |name: &str| RefOr::Ref(Ref::new(format!("#/components/headers/{name}")));
-        response.headers = of_answer(route, status)
+        response.headers = implied_headers(route, status)
             .into_iter()
-            .chain(own)
+            .chain(declared)
             .map(|name| (name.to_owned(), reference(name)))
             .collect();
     }
 }
 
-fn of_answer(route: &Route, status: u16) -> Vec<&'static str> {
+fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_problem = status >= 400;
     let is_kv = route.operation.can_be_shed();
     let is_write = route.operation.is_write();
     // With 200, DELETE tells of a range, which takes no idempotency key.
-    let of_range = route.method == Method::DELETE && status == 200;
-    let of_key = route.names_key() && !of_range;
+    let is_range_delete = route.method == Method::DELETE && status == 200;
+    let is_single_key = route.has_key() && !is_range_delete;
     let groups: [(bool, &[&'static str]); 15] = [
         (true, &["Cache-Control", "X-Request-Id"]),
         (is_problem || is_kv, &["Vary"]),
@@ -77,18 +78,18 @@ fn of_answer(route: &Route, status: u16) -> Vec<&'static str> {
         (status == 415, &["Accept-Encoding"]),
         (route.method == Method::PATCH && status == 415, &["Accept-Patch"]),
         // The key of a write is known before anything can go wrong but what every operation has in common.
-        (is_write && of_key, &["KV-Key"]),
+        (is_write && is_single_key, &["KV-Key"]),
         (
             is_write
-                && !of_range
+                && !is_range_delete
                 && (!is_problem || (route.method == Method::DELETE && status == 404)),
             &["Idempotency-Replayed"],
         ),
-        (is_write && of_key && matches!(status, 200 | 201 | 412), &["ETag"]),
+        (is_write && is_single_key && matches!(status, 200 | 201 | 412), &["ETag"]),
         (status == 201, &["Location"]),
         (is_kv && !is_write && matches!(status, 200 | 206 | 304 | 404), &["KV-Applied-Revision"]),
-        (is_kv && !is_write && of_key && matches!(status, 200 | 206 | 304 | 412), &["ETag"]),
-        (is_kv && !is_write && of_key && matches!(status, 200 | 206), &["Accept-Ranges"]),
+        (is_kv && !is_write && is_single_key && matches!(status, 200 | 206 | 304 | 412), &["ETag"]),
+        (is_kv && !is_write && is_single_key && matches!(status, 200 | 206), &["Accept-Ranges"]),
         (matches!(status, 206 | 416), &["Content-Range"]),
     ];
     groups

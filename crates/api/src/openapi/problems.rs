@@ -7,7 +7,8 @@ use http::{Method, StatusCode};
 use kvstore_service::Reason;
 use serde_json::{Value, json};
 use utoipa::openapi::{
-    Components, Content, Ref, RefOr, Response, example::Example, path::Operation as Described,
+    Components, Content, Ref, RefOr, Response, example::Example,
+    path::Operation as OpenApiOperation,
 };
 
 use crate::{
@@ -15,20 +16,20 @@ use crate::{
     problem::{Kind, TYPE_PREFIX},
 };
 
-pub(super) const MEDIA: &str = "application/problem+json";
+pub(super) const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
 /// Problems of every operation: what comes before any view has a say.
-const OF_ALL: &[Kind] = &[
+const COMMON_PROBLEMS: &[Kind] = &[
     Kind::BadRequest,
-    Kind::HeadTimeout,
+    Kind::HeaderTimeout,
     Kind::WrongHost,
-    Kind::HeadTooLarge,
+    Kind::HeadersTooLarge,
     Kind::Internal,
     Kind::Overloaded,
 ];
-const OF_BODIES: &[Kind] =
-    &[Kind::BadJson, Kind::BadItems, Kind::BodyTimeout, Kind::TooLarge, Kind::MediaType];
-const OF_WRITES: &[Kind] = &[
+const BODY_PROBLEMS: &[Kind] =
+    &[Kind::BadJson, Kind::BadBody, Kind::BodyTimeout, Kind::TooLarge, Kind::MediaType];
+const WRITE_PROBLEMS: &[Kind] = &[
     Kind::BadCondition,
     Kind::PreconditionFailed,
     Kind::IdempotencyMismatch,
@@ -37,16 +38,16 @@ const OF_WRITES: &[Kind] = &[
 ];
 
 /// The kinds that an operation can answer with.
-fn kinds(described: &Described, route: &Route) -> Vec<Kind> {
+fn kinds(documented: &OpenApiOperation, route: &Route) -> Vec<Kind> {
     let operation = route.operation;
     let groups: [(bool, &[Kind]); 8] = [
-        (true, OF_ALL),
-        (!operation.is_open(), &[Kind::Unauthorized, Kind::Forbidden, Kind::RateLimited]),
-        (operation.is_guarded(&route.method), &[Kind::CrossOrigin]),
+        (true, COMMON_PROBLEMS),
+        (!operation.is_public(), &[Kind::Unauthorized, Kind::Forbidden, Kind::RateLimited]),
+        (operation.needs_origin_check(&route.method), &[Kind::CrossOrigin]),
         (operation.can_be_shed(), &[Kind::BadQuery, Kind::Unavailable]),
-        (route.names_key(), &[Kind::BadKey]),
-        (described.request_body.is_some(), OF_BODIES),
-        (operation.is_write(), OF_WRITES),
+        (route.has_key(), &[Kind::BadKey]),
+        (documented.request_body.is_some(), BODY_PROBLEMS),
+        (operation.is_write(), WRITE_PROBLEMS),
         (true, operation.own_problems()),
     ];
     groups
@@ -58,18 +59,18 @@ fn kinds(described: &Described, route: &Route) -> Vec<Kind> {
 }
 
 /// Adds the problems of an operation to what its view says of its answers.
-pub(super) fn describe(described: &mut Described, route: &Route) {
+pub(super) fn add_to_operation(documented: &mut OpenApiOperation, route: &Route) {
     let mut by_status: BTreeMap<u16, Vec<Kind>> = BTreeMap::new();
-    for kind in kinds(described, route) {
+    for kind in kinds(documented, route) {
         by_status.entry(kind.row().0.as_u16()).or_default().push(kind);
     }
     for (status, kinds) in by_status {
-        let known = described
+        let entry = documented
             .responses
             .responses
             .entry(status.to_string())
-            .or_insert_with(|| RefOr::T(Response::new(meaning(status))));
-        let RefOr::T(response) = known else { continue };
+            .or_insert_with(|| RefOr::T(Response::new(status_description(status))));
+        let RefOr::T(response) = entry else { continue };
         if route.method == Method::HEAD {
             continue;
         }
@@ -81,12 +82,12 @@ pub(super) fn describe(described: &mut Described, route: &Route) {
                 RefOr::Ref(Ref::new(format!("#/components/examples/{name}"))),
             );
         }
-        response.content.insert(MEDIA.to_owned(), RefOr::T(content));
+        response.content.insert(PROBLEM_MEDIA_TYPE.to_owned(), RefOr::T(content));
     }
 }
 
 /// What a status means, whatever the operation.
-fn meaning(status: u16) -> &'static str {
+fn status_description(status: u16) -> &'static str {
     match status {
         400 => {
             "The request can't be understood, or it asks for what is not allowed; `detail` says what to change"
@@ -134,7 +135,7 @@ fn example_name(kind: Kind, is_write: bool) -> String {
 }
 
 /// Adds the examples to the parts that the document shares.
-pub(super) fn share(components: &mut Components) {
+pub(super) fn add_components(components: &mut Components) {
     for &kind in Kind::ALL {
         for is_write in [false, true] {
             let only_writes = kind == Kind::OutcomeUnknown;
@@ -151,11 +152,11 @@ pub(super) fn share(components: &mut Components) {
 fn document(kind: Kind, is_write: bool) -> Value {
     let (status, slug, title) = kind.row();
     let mut document = json!({
-        "type": format!("{TYPE_PREFIX}{slug}"), "title": title, "status": status.as_u16(), "detail": detail(kind),
+        "type": format!("{TYPE_PREFIX}{slug}"), "title": title, "status": status.as_u16(), "detail": example_detail(kind),
     });
-    let Some(members) = document.as_object_mut() else { return document };
-    if let Some(faults) = faults(kind) {
-        members.insert("errors".to_owned(), faults);
+    let Some(fields) = document.as_object_mut() else { return document };
+    if let Some(errors) = example_errors(kind) {
+        fields.insert("errors".to_owned(), errors);
     }
     let reasons = [
         (Kind::RateLimited, Reason::RateLimited),
@@ -164,28 +165,28 @@ fn document(kind: Kind, is_write: bool) -> Value {
         (Kind::OutcomeUnknown, Reason::WriteStalled),
         (Kind::NoSpace, Reason::DiskFull),
     ];
-    members.extend(
+    fields.extend(
         reasons
             .iter()
-            .filter(|(of, _)| *of == kind)
-            .map(|(_, reason)| ("reason".to_owned(), reason.word().into())),
+            .filter(|(reason_kind, _)| *reason_kind == kind)
+            .map(|(_, reason)| ("reason".to_owned(), reason.code().into())),
     );
     if is_write && status.is_server_error() {
         let outcome = if status == StatusCode::GATEWAY_TIMEOUT { "unknown" } else { "not_applied" };
-        members.insert("outcome".to_owned(), outcome.into());
+        fields.insert("outcome".to_owned(), outcome.into());
     }
-    members.insert("request_id".to_owned(), "5f6c3ad20e9b7184-42".into());
+    fields.insert("request_id".to_owned(), "5f6c3ad20e9b7184-42".into());
     document
 }
 
 #[rustfmt::skip]
-const fn detail(kind: Kind) -> &'static str {
+const fn example_detail(kind: Kind) -> &'static str {
     match kind {
         Kind::BadRequest          => "The body broke off or is not framed as HTTP asks.",
         Kind::BadKey              => "The key has 300 characters; the limit is 255.",
         Kind::BadQuery            => "consistency is linearizable or stale.",
         Kind::BadJson             => "The body is not valid JSON: expected `,` or `}` at line 1 column 17.",
-        Kind::BadItems            => "The body has 2 faults; see errors.",
+        Kind::BadBody            => "The body has 2 faults; see errors.",
         Kind::BadCondition        => "If-Match takes * or one ETag as this server gives it, like \"42\".",
         Kind::Unauthorized        => "Send a token as \"Authorization: Bearer <token>\".",
         Kind::Forbidden           => "The right write is missing for \"user:1\"; the token may write only keys that begin with \"todo:\".",
@@ -194,21 +195,21 @@ const fn detail(kind: Kind) -> &'static str {
         Kind::KeyNotFound         => "The key does not exist, or it has expired.",
         Kind::MethodNotAllowed    => "This path takes GET, PUT, PATCH, HEAD, DELETE.",
         Kind::BodyTimeout         => "No further part of the body arrived in time.",
-        Kind::HeadTimeout         => "Send the whole head of the request at once.",
-        Kind::BackupUnderWay      => "As many backups as can be are under way already; wait for the end of one, or end its client, and try again.",
-        Kind::TokensUnfit         => "There is a token with this name; revoke it first, or choose another.",
+        Kind::HeaderTimeout         => "Send the whole head of the request at once.",
+        Kind::TooManyBackups      => "As many backups as can be are under way already; wait for the end of one, or end its client, and try again.",
+        Kind::TokenConflict         => "There is a token with this name; revoke it first, or choose another.",
         Kind::TokenNotFound       => "There is no token with this name.",
         Kind::RateLimited         => "The token allows fewer requests a second; try again later.",
-        Kind::Unfit               => "The patch does not fit: the value is not a whole number of 64 bits.",
-        Kind::MembersUnfit        => "The nodes of the cluster can't be changed so: http://n4:8000 has data of a cluster; give it an empty data directory.",
+        Kind::PatchConflict               => "The patch does not fit: the value is not a whole number of 64 bits.",
+        Kind::MembershipConflict        => "The nodes of the cluster can't be changed so: http://n4:8000 has data of a cluster; give it an empty data directory.",
         Kind::ChangesPurged       => "The changes after this cursor are not kept any more, or it is another store's; leave the cursor out, list the keys, and read on from there.",
         Kind::PreconditionFailed  => "The condition did not hold: the key has revision 42.",
         Kind::TooLarge            => "The body has 67108865 bytes; the limit is 67108864 (max_body_bytes).",
         Kind::MediaType           => "This operation takes JSON; send Content-Type: application/json.",
-        Kind::RangeUnfit          => "The value has 5 bytes; ask for a range that begins before its end.",
+        Kind::RangeNotSatisfiable          => "The value has 5 bytes; ask for a range that begins before its end.",
         Kind::WrongHost           => "The Host header names a host that this server does not answer for; allow it with KVSTORE_ALLOWED_HOSTS.",
         Kind::IdempotencyMismatch => "This idempotency key was used before with another payload; send a new key with a new request.",
-        Kind::HeadTooLarge        => "The request has 70 header fields; the limit is 64.",
+        Kind::HeadersTooLarge        => "The request has 70 header fields; the limit is 64.",
         Kind::Internal            => "Reading stored data failed; see the server's log.",
         Kind::NotSupported        => "This store keeps its data in memory alone, so there are no files to copy.",
         Kind::Overloaded          => "Too many requests are under way; try again later.",
@@ -218,8 +219,8 @@ const fn detail(kind: Kind) -> &'static str {
     }
 }
 
-fn faults(kind: Kind) -> Option<Value> {
-    (kind == Kind::BadItems).then(|| {
+fn example_errors(kind: Kind) -> Option<Value> {
+    (kind == Kind::BadBody).then(|| {
         json!([
             { "pointer": "/items/3/ttl", "detail": "it must be a whole number of seconds from 1 to 315360000" },
             { "pointer": "/items/4/value", "detail": "the member is missing" },

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use super::{Kind, Reason, TYPE_PREFIX, from_refusal};
+use super::{Kind, Reason, TYPE_PREFIX, from_rejection};
 
 const HEADER: &str = "<!-- Generated from the source code. Do not edit this page. Run `make reference` to update it. -->";
 
@@ -39,10 +39,10 @@ fn reason_row(reason: Reason) -> String {
         .expect("a reason documents its cause and the advice in two paragraphs");
     let [meaning, advice] = <[&str; 2]>::from(paragraphs)
         .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
-    let (status, _) = from_refusal(reason.into()).document("-", true);
+    let (status, _) = from_rejection(reason.into()).document("-", true);
     // The code that reports a reason decides whether the outcome is unknown, so only the doc comment records that 504 is possible.
     let other_status = if meaning.contains("504") { ", 504" } else { "" };
-    format!("| `{}` | {}{other_status} | {meaning} | {advice} |\n", reason.word(), status.as_u16())
+    format!("| `{}` | {}{other_status} | {meaning} | {advice} |\n", reason.code(), status.as_u16())
 }
 
 #[test]

@@ -23,23 +23,23 @@ use crate::{
 };
 
 /// Memory that a body gets at first, unless more of it is there or it is shorter.
-const FIRST_BYTES: usize = 64 << 10;
+const INITIAL_CAPACITY_BYTES: usize = 64 << 10;
 
 /// A limit with the name of its setting.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limit {
+pub(crate) struct BodyLimit {
     pub(crate) bytes: usize,
     pub(crate) name: &'static str,
 }
 
 /// A body that has arrived, with its share of the budget.
 #[derive(Debug)]
-pub(crate) struct Received<'a> {
+pub(crate) struct ReceivedBody<'a> {
     pub(crate) bytes: Vec<u8>,
     upload: Upload<'a>,
 }
 
-impl Received<'_> {
+impl ReceivedBody<'_> {
     /// The bytes, and the share that they and what is made of them take.
     pub(crate) fn into_parts(self) -> (Vec<u8>, Reservation) {
         (self.bytes, self.upload.finish())
@@ -50,7 +50,7 @@ impl Received<'_> {
     ///
     /// # Errors
     /// 503 without room. Nothing was written yet.
-    pub(crate) async fn parsed(
+    pub(crate) async fn into_batch_reservation(
         self,
         api: &Api<'_>,
         items: usize,
@@ -58,16 +58,16 @@ impl Received<'_> {
     ) -> Result<Reservation, Problem> {
         let Self { bytes, mut upload } = self;
         drop(bytes);
-        let holds = copies(weight) + (items * ITEM_OVERHEAD_BYTES) as u64;
+        let needed = peak_memory(weight) + (items * ITEM_OVERHEAD_BYTES) as u64;
         // One whose body just fitted is not refused for what surrounds its items.
-        upload.hold(holds.min(api.service.budget().limit())).await?;
+        upload.resize(needed.min(api.service.budget().limit())).await?;
         Ok(upload.finish())
     }
 }
 
 /// What a body or a batch of so many bytes takes, at most: while it is parsed, as it arrived and as values; then as values and as
 /// the engine's write.
-const fn copies(bytes: usize) -> u64 {
+const fn peak_memory(bytes: usize) -> u64 {
     bytes as u64 * BODY_COPIES
 }
 
@@ -80,37 +80,41 @@ pub(crate) async fn receive<'a>(
     api: &'a Api<'_>,
     headers: &HeaderMap,
     mut body: Body,
-    limit: Limit,
-) -> Result<Received<'a>, Problem> {
+    limit: BodyLimit,
+) -> Result<ReceivedBody<'a>, Problem> {
     let declared = declared_length(headers);
     if declared > limit.bytes as u64 {
         return Err(too_large(limit, Some(declared)));
     }
     let declared = declared as usize;
-    let room = api.service.budget().limit();
-    if copies(declared) > room {
+    let budget = api.service.budget().limit();
+    if peak_memory(declared) > budget {
         return Err(over_budget(api));
     }
-    let mut received = Received { bytes: Vec::new(), upload: api.service.upload() };
-    let mut pace = Pace::new(api);
-    while let Some(data) = next_data(api, &mut body, &received.upload, &pace).await? {
+    let mut received = ReceivedBody { bytes: Vec::new(), upload: api.service.upload() };
+    let mut deadlines = UploadDeadlines::new(api);
+    while let Some(data) = next_data(api, &mut body, &received.upload, &deadlines).await? {
         let length = received.bytes.len() + data.len();
         if length > limit.bytes {
             return Err(too_large(limit, None));
         }
-        if copies(length) > room {
+        if peak_memory(length) > budget {
             return Err(over_budget(api));
         }
-        received.upload.hold(copies(length)).await.map_err(|error| Problem::from(error).close())?;
+        received
+            .upload
+            .resize(peak_memory(length))
+            .await
+            .map_err(|error| Problem::from(error).close())?;
         // A small body is there at once, mostly; a large one gets no more memory than twice what has come.
-        let wanted = if received.bytes.is_empty() {
-            declared.clamp(data.len(), data.len().max(FIRST_BYTES))
+        let additional = if received.bytes.is_empty() {
+            declared.clamp(data.len(), data.len().max(INITIAL_CAPACITY_BYTES))
         } else {
             data.len()
         };
-        received.bytes.try_reserve(wanted).map_err(|_| no_room())?;
+        received.bytes.try_reserve(additional).map_err(|_| memory_exhausted())?;
         received.bytes.extend_from_slice(&data);
-        pace.note(data.len());
+        deadlines.record_progress(data.len());
     }
     Ok(received)
 }
@@ -124,31 +128,36 @@ fn declared_length(headers: &HeaderMap) -> u64 {
 }
 
 /// The least rate of an upload: in each period a part of some size must come, or the rest. A body that trickles holds memory too.
-struct Pace {
+struct UploadDeadlines {
     period: Duration,
     /// When the part must be there, and how much of it has come.
-    due: Instant,
+    period_end: Instant,
     bytes: usize,
     /// When the whole body must be there.
     deadline: Instant,
 }
 
-impl Pace {
+impl UploadDeadlines {
     fn new(api: &Api<'_>) -> Self {
         let (now, period) = (Instant::now(), api.options.body_idle_timeout);
-        Self { period, due: now + period, bytes: 0, deadline: now + api.options.body_timeout }
+        Self {
+            period,
+            period_end: now + period,
+            bytes: 0,
+            deadline: now + api.options.body_timeout,
+        }
     }
 
-    fn note(&mut self, bytes: usize) {
+    fn record_progress(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= BODY_PROGRESS_BYTES {
             self.bytes = 0;
-            self.due = Instant::now() + self.period;
+            self.period_end = Instant::now() + self.period;
         }
     }
 
     fn timed_out(&self) -> Problem {
-        let detail = if self.deadline <= self.due {
+        let detail = if self.deadline <= self.period_end {
             "The body took too long to arrive.".to_owned()
         } else {
             format!(
@@ -165,19 +174,19 @@ async fn next_data(
     api: &Api<'_>,
     body: &mut Body,
     upload: &Upload<'_>,
-    pace: &Pace,
+    deadlines: &UploadDeadlines,
 ) -> Result<Option<Bytes>, Problem> {
     loop {
         let mut frame = pin!(body.frame());
-        let at_once = poll_fn(|cx| Poll::Ready(frame.as_mut().poll(cx))).await;
-        let next = match at_once {
+        let first_poll = poll_fn(|cx| Poll::Ready(frame.as_mut().poll(cx))).await;
+        let next = match first_poll {
             Poll::Ready(next) => next,
             Poll::Pending => {
                 let _pause = api.service.pause();
                 tokio::select! {
                     next = frame => next,
-                    () = tokio::time::sleep_until(pace.due.min(pace.deadline)) => return Err(pace.timed_out()),
-                    () = upload.displaced() => return Err(no_room()),
+                    () = tokio::time::sleep_until(deadlines.period_end.min(deadlines.deadline)) => return Err(deadlines.timed_out()),
+                    () = upload.displaced() => return Err(memory_exhausted()),
                 }
             }
         };
@@ -199,8 +208,8 @@ async fn next_data(
     }
 }
 
-fn too_large(limit: Limit, declared: Option<u64>) -> Problem {
-    let Limit { bytes, name } = limit;
+fn too_large(limit: BodyLimit, declared: Option<u64>) -> Problem {
+    let BodyLimit { bytes, name } = limit;
     let detail = match declared {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),
         None => format!("The body is longer than {bytes} bytes, which is the limit ({name})."),
@@ -208,7 +217,7 @@ fn too_large(limit: Limit, declared: Option<u64>) -> Problem {
     Problem::new(Kind::TooLarge, detail).close()
 }
 
-fn no_room() -> Problem {
+fn memory_exhausted() -> Problem {
     Problem::from(Reason::MemoryFull).close()
 }
 
@@ -221,9 +230,9 @@ fn over_budget(api: &Api<'_>) -> Problem {
 }
 
 /// The body of an answer to HEAD whose length is not known without reading the value: empty, and saying nothing of a length.
-pub(crate) struct NoLength;
+pub(crate) struct UnknownLengthBody;
 
-impl HttpBody for NoLength {
+impl HttpBody for UnknownLengthBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 

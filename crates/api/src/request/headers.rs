@@ -9,7 +9,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// What the body says it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Media {
+pub(crate) enum BodyType {
     /// `application/json`.
     Json,
     /// None given, or `application/octet-stream`.
@@ -20,9 +20,9 @@ pub(crate) enum Media {
     Other(MediaType),
 }
 
-impl Media {
+impl BodyType {
     /// Whether the type is this one or one that ends so, whatever its parameters.
-    pub(crate) fn is(&self, essence: &str) -> bool {
+    pub(crate) fn ends_with(&self, essence: &str) -> bool {
         matches!(self, Self::Other(media_type) if essence_of(media_type.as_str()).ends_with(essence))
     }
 }
@@ -36,7 +36,7 @@ pub(crate) fn essence_of(media_type: &str) -> String {
 ///
 /// # Errors
 /// A content coding, a part of a representation, or a type that is sent twice or can't be kept.
-pub(crate) fn media(headers: &HeaderMap) -> Result<Media, Problem> {
+pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, Problem> {
     if headers
         .get(header::CONTENT_ENCODING)
         .is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
@@ -54,16 +54,16 @@ pub(crate) fn media(headers: &HeaderMap) -> Result<Media, Problem> {
         ));
     }
     let mut types = headers.get_all(header::CONTENT_TYPE).into_iter();
-    let Some(first) = types.next() else { return Ok(Media::Bytes) };
+    let Some(first) = types.next() else { return Ok(BodyType::Bytes) };
     if types.next().is_some() {
         return Err(Problem::new(Kind::MediaType, "Content-Type is sent twice."));
     }
     let text = first.to_str().unwrap_or("?").trim();
     Ok(match &*essence_of(text) {
-        "" | "application/octet-stream" => Media::Bytes,
-        "application/x-www-form-urlencoded" => Media::Form,
-        MediaType::JSON => Media::Json,
-        _ => Media::Other(
+        "" | "application/octet-stream" => BodyType::Bytes,
+        "application/x-www-form-urlencoded" => BodyType::Form,
+        MediaType::JSON => BodyType::Json,
+        _ => BodyType::Other(
             MediaType::new(text)
                 .map_err(|error| Problem::new(Kind::MediaType, sentence(&error.to_string())))?,
         ),
@@ -75,10 +75,10 @@ pub(crate) fn media(headers: &HeaderMap) -> Result<Media, Problem> {
 /// # Errors
 /// It says so.
 pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
-    match media(headers)? {
-        Media::Json | Media::Form => Ok(()),
-        Media::Bytes if !headers.contains_key(header::CONTENT_TYPE) => Ok(()),
-        other if other.is("+json") => Ok(()),
+    match body_type(headers)? {
+        BodyType::Json | BodyType::Form => Ok(()),
+        BodyType::Bytes if !headers.contains_key(header::CONTENT_TYPE) => Ok(()),
+        other if other.ends_with("+json") => Ok(()),
         _ => Err(Problem::new(
             Kind::MediaType,
             "This operation takes JSON; send Content-Type: application/json.",
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_of_two_preferences_counts() {
+    fn first_of_two_preferences_applies() {
         for (prefer, minimal) in [
             ("return=minimal", true),
             ("respond-async, Return=\"minimal\"; x=1", true),

@@ -29,14 +29,14 @@ pub(crate) fn key_and_query<'a>(uri: &'a Uri, known: &[&str]) -> Result<(Key, Qu
         let key = query.get("key").ok_or(KeyError::Empty).and_then(Key::new).map_err(bad_key)?;
         return Ok((key, query));
     }
-    Ok((of_path(rest)?, Query::parse(uri.query(), known)?))
+    Ok((from_path(rest)?, Query::parse(uri.query(), known)?))
 }
 
 /// The key that the rest of a path names.
 ///
 /// # Errors
 /// It is not valid.
-pub(crate) fn of_path(rest: &str) -> Result<Key, Problem> {
+pub(crate) fn from_path(rest: &str) -> Result<Key, Problem> {
     let raw = rest.strip_suffix('/').unwrap_or(rest);
     let bytes = percent_decode(raw).map_err(|detail| Problem::new(Kind::BadKey, detail))?;
     Key::from_bytes(&bytes).map_err(bad_key)
@@ -48,16 +48,20 @@ pub(crate) fn bad_key(error: KeyError) -> Problem {
 }
 
 /// The key as the `KV-Key` header has it.
-pub(crate) fn kv_key(key: &Key) -> Option<HeaderValue> {
+pub(crate) fn header_value(key: &Key) -> Option<HeaderValue> {
     HeaderValue::from_str(&utf8_percent_encode(key.as_str(), ENCODED).to_string()).ok()
 }
 
 /// The path of a key. Keys whose path a client or a proxy may rewrite are named in the query.
 pub(crate) fn location(key: &Key) -> Option<HeaderValue> {
     let encoded = utf8_percent_encode(key.as_str(), ENCODED).to_string();
-    let fragile = key.as_str().split('/').any(|segment| matches!(segment, "" | "." | ".."));
-    let path =
-        if fragile { format!("{BASE}/kv/?key={encoded}") } else { format!("{BASE}/kv/{encoded}/") };
+    let may_be_normalized =
+        key.as_str().split('/').any(|segment| matches!(segment, "" | "." | ".."));
+    let path = if may_be_normalized {
+        format!("{BASE}/kv/?key={encoded}")
+    } else {
+        format!("{BASE}/kv/{encoded}/")
+    };
     HeaderValue::from_str(&path).ok()
 }
 
@@ -69,11 +73,11 @@ mod tests {
         let uri = Uri::from_static(uri);
         key_and_query(&uri, &[])
             .map(|(key, _)| key.as_str().to_owned())
-            .map_err(|problem| problem.into_answer("-", false).status().to_string())
+            .map_err(|problem| problem.into_response("-", false).status().to_string())
     }
 
     #[test]
-    fn a_key_is_decoded_once() {
+    fn key_is_decoded_exactly_once() {
         assert_eq!(key_of("/kv-store/v1/kv/a%252Fb/").as_deref(), Ok("a%2Fb"));
         assert_eq!(key_of("/kv-store/v1/kv/a%2Fb").as_deref(), Ok("a/b"));
         assert_eq!(key_of("/kv-store/v1/kv/a/b//").as_deref(), Ok("a/b/"));
@@ -83,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_encodings_are_refused() {
+    fn invalid_percent_encoding_is_rejected() {
         for uri in ["%zz", "%", "a%2", "%ff", "%00", "/"] {
             let uri: Uri = format!("/kv-store/v1/kv/{uri}").parse().unwrap();
             assert!(key_and_query(&uri, &[]).is_err(), "{uri} must be refused");

@@ -9,7 +9,7 @@ use crate::problem::{Kind, Problem};
 pub(crate) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
 /// Whether the query names a key, so that `/kv/` is about that one.
-pub(crate) fn names_key(query: Option<&str>) -> bool {
+pub(crate) fn has_key_parameter(query: Option<&str>) -> bool {
     query
         .is_some_and(|query| query.split('&').any(|pair| pair == "key" || pair.starts_with("key=")))
 }
@@ -25,14 +25,14 @@ impl<'a> Query<'a> {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
             if !known.contains(&&*name) {
-                let shown = shortened(&name);
-                let takes = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-                return Err(bad(format!(
-                    "The parameter {shown:?} is not known here; this operation takes: {takes}."
+                let truncated_name = truncate(&name);
+                let supported = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+                return Err(bad_query(format!(
+                    "The parameter {truncated_name:?} is not known here; this operation takes: {supported}."
                 )));
             }
             if parameters.iter().any(|(earlier, _): &(Cow<'_, str>, _)| *earlier == name) {
-                return Err(bad(format!("The parameter {name:?} occurs twice.")));
+                return Err(bad_query(format!("The parameter {name:?} occurs twice.")));
             }
             parameters.push((name, decode(value)?));
         }
@@ -57,20 +57,21 @@ impl<'a> Query<'a> {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(other) => {
-                Err(bad(format!("`{name}` must be `true` or `false`; got {:?}.", shortened(other))))
-            }
+            Some(other) => Err(bad_query(format!(
+                "`{name}` must be `true` or `false`; got {:?}.",
+                truncate(other)
+            ))),
         }
     }
 }
 
 /// What a message repeats of a text that a client sent.
-fn shortened(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
 /// A query problem.
-pub(crate) fn bad(detail: String) -> Problem {
+pub(crate) fn bad_query(detail: String) -> Problem {
     Problem::new(Kind::BadQuery, detail)
 }
 
@@ -82,12 +83,12 @@ fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
         Cow::Borrowed(text) => percent_decode(text),
         Cow::Owned(text) => percent_decode(&text).map(|bytes| Cow::Owned(bytes.into_owned())),
     }
-    .map_err(|detail| bad(detail.to_owned()))?;
+    .map_err(|detail| bad_query(detail.to_owned()))?;
     match decoded {
         Cow::Borrowed(bytes) => std::str::from_utf8(bytes).map(Cow::Borrowed).ok(),
         Cow::Owned(bytes) => String::from_utf8(bytes).map(Cow::Owned).ok(),
     }
-    .ok_or_else(|| bad("The query is not valid UTF-8 once percent-decoded.".to_owned()))
+    .ok_or_else(|| bad_query("The query is not valid UTF-8 once percent-decoded.".to_owned()))
 }
 
 /// Decodes `%xx` once; unlike the crate's own decoder it refuses a `%` that two hexadecimal digits do not follow.

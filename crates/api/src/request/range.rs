@@ -6,32 +6,33 @@ use http::{HeaderMap, HeaderValue, header};
 
 /// What a client asks for of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum RequestedRange {
     Whole,
     Bytes(Range<usize>),
     /// 416: nothing of the value lies in the range.
-    Nothing,
+    Unsatisfiable,
 }
 
 /// The part that the headers ask for. Several ranges at once, other units and what is no range get the whole value, as the RFC allows; so does
 /// a client that has another state, by its `If-Range`.
-pub(crate) fn of(
+pub(crate) fn requested_range(
     headers: &HeaderMap,
     length: usize,
     etag: &HeaderValue,
     modified: Option<&HeaderValue>,
-) -> Part {
+) -> RequestedRange {
     let mut ranges = headers.get_all(header::RANGE).into_iter();
-    let (Some(range), None) = (ranges.next(), ranges.next()) else { return Part::Whole };
-    let is_same =
-        headers.get(header::IF_RANGE).is_none_or(|state| state == etag || Some(state) == modified);
-    if !is_same {
-        return Part::Whole;
+    let (Some(range), None) = (ranges.next(), ranges.next()) else { return RequestedRange::Whole };
+    let is_current = headers
+        .get(header::IF_RANGE)
+        .is_none_or(|validator| validator == etag || Some(validator) == modified);
+    if !is_current {
+        return RequestedRange::Whole;
     }
-    range.to_str().ok().and_then(|range| parse(range, length)).unwrap_or(Part::Whole)
+    range.to_str().ok().and_then(|range| parse(range, length)).unwrap_or(RequestedRange::Whole)
 }
 
-fn parse(text: &str, length: usize) -> Option<Part> {
+fn parse(text: &str, length: usize) -> Option<RequestedRange> {
     let (unit, range) = text.split_once('=')?;
     let (first, last) = range.trim().split_once('-')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") {
@@ -48,7 +49,7 @@ fn parse(text: &str, length: usize) -> Option<Part> {
             first..last.saturating_add(1).min(length)
         }
     };
-    Some(if part.is_empty() { Part::Nothing } else { Part::Bytes(part) })
+    Some(if part.is_empty() { RequestedRange::Unsatisfiable } else { RequestedRange::Bytes(part) })
 }
 
 /// A number of any length: one that is too large lies behind every value.
@@ -62,43 +63,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_a_part_or_is_ignored() {
+    fn range_is_parsed_or_ignored() {
         for (range, part) in [
-            ("bytes=0-0", Part::Bytes(0..1)),
-            ("bytes=2-5", Part::Bytes(2..6)),
-            ("Bytes=2-99999999999999999999999", Part::Bytes(2..10)),
-            ("bytes=7-", Part::Bytes(7..10)),
-            ("bytes=-3", Part::Bytes(7..10)),
-            ("bytes=-30", Part::Bytes(0..10)),
-            ("bytes=10-", Part::Nothing),
-            ("bytes=10-12", Part::Nothing),
-            ("bytes=-0", Part::Nothing),
-            ("bytes=5-2", Part::Whole),
-            ("bytes=0-1,4-5", Part::Whole),
-            ("bytes=-", Part::Whole),
-            ("bytes=+1-2", Part::Whole),
-            ("lines=1-2", Part::Whole),
-            ("1-2", Part::Whole),
+            ("bytes=0-0", RequestedRange::Bytes(0..1)),
+            ("bytes=2-5", RequestedRange::Bytes(2..6)),
+            ("Bytes=2-99999999999999999999999", RequestedRange::Bytes(2..10)),
+            ("bytes=7-", RequestedRange::Bytes(7..10)),
+            ("bytes=-3", RequestedRange::Bytes(7..10)),
+            ("bytes=-30", RequestedRange::Bytes(0..10)),
+            ("bytes=10-", RequestedRange::Unsatisfiable),
+            ("bytes=10-12", RequestedRange::Unsatisfiable),
+            ("bytes=-0", RequestedRange::Unsatisfiable),
+            ("bytes=5-2", RequestedRange::Whole),
+            ("bytes=0-1,4-5", RequestedRange::Whole),
+            ("bytes=-", RequestedRange::Whole),
+            ("bytes=+1-2", RequestedRange::Whole),
+            ("lines=1-2", RequestedRange::Whole),
+            ("1-2", RequestedRange::Whole),
         ] {
             let headers = HeaderMap::from_iter([(header::RANGE, range.parse().unwrap())]);
             assert_eq!(
-                of(&headers, 10, &HeaderValue::from_static("\"1-raw\""), None),
+                requested_range(&headers, 10, &HeaderValue::from_static("\"1-raw\""), None),
                 part,
                 "{range}"
             );
         }
         let nothing = HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-"))]);
         assert_eq!(
-            of(&nothing, 0, &HeaderValue::from_static("\"1-raw\""), None),
-            Part::Nothing,
+            requested_range(&nothing, 0, &HeaderValue::from_static("\"1-raw\""), None),
+            RequestedRange::Unsatisfiable,
             "of an empty value"
         );
     }
 
     #[test]
-    fn a_part_of_another_state_is_not_given() {
+    fn mismatched_if_range_selects_the_whole_value() {
         let date = HeaderValue::from_static("Sun, 22 Nov 2026 21:00:00 GMT");
-        for (state, is_same) in [
+        for (validator, is_current) in [
             ("\"1-raw\"", true),
             ("Sun, 22 Nov 2026 21:00:00 GMT", true),
             ("\"2-raw\"", false),
@@ -108,9 +109,14 @@ mod tests {
         ] {
             let mut headers =
                 HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-1"))]);
-            headers.insert(header::IF_RANGE, state.parse().unwrap());
-            let part = of(&headers, 10, &HeaderValue::from_static("\"1-raw\""), Some(&date));
-            assert_eq!(part, if is_same { Part::Bytes(0..2) } else { Part::Whole }, "{state}");
+            headers.insert(header::IF_RANGE, validator.parse().unwrap());
+            let part =
+                requested_range(&headers, 10, &HeaderValue::from_static("\"1-raw\""), Some(&date));
+            assert_eq!(
+                part,
+                if is_current { RequestedRange::Bytes(0..2) } else { RequestedRange::Whole },
+                "{validator}"
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
-use kvstore_service::{BackupAnswer, Reservation, Transfer};
+use kvstore_service::{BackupTransfer, PreparedBackup, Reservation};
 use kvstore_types::{
     backup::{MANIFEST, SUMS, Summing, Sums},
     limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_MAX},
@@ -27,63 +27,63 @@ use tokio::{
 
 /// How fast pieces go out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rate {
+pub(crate) struct TransferRate {
     /// 0 for as fast as they come.
     pub(crate) bytes_per_second: u64,
 }
 
-impl Rate {
-    fn time_of(self, bytes: usize) -> Duration {
+impl TransferRate {
+    fn duration_for(self, bytes: usize) -> Duration {
         let nanos =
             (bytes as u128 * 1_000_000_000).checked_div(self.bytes_per_second.into()).unwrap_or(0);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }
 
-type Piece = io::Result<Bytes>;
+type Chunk = io::Result<Bytes>;
 
 /// The archive as a body.
-pub(crate) fn body(backup: BackupAnswer, rate: Rate) -> Body {
-    let (out, pieces) = channel(BACKUP_PIECES_MAX);
-    let sending = Sending {
-        pieces,
-        due: Instant::now(),
+pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
+    let (out, chunks) = channel(BACKUP_PIECES_MAX);
+    let state = BackupStream {
+        chunks,
+        next_send_at: Instant::now(),
         rate,
         transfer: backup.transfer(),
-        _memory: backup.pieces(),
+        _memory: backup.chunk_reservation(),
     };
     tokio::task::spawn_blocking(move || send(backup, &out));
-    Body::from_stream(stream::unfold(sending, Sending::next))
+    Body::from_stream(stream::unfold(state, BackupStream::next))
 }
 
 /// The client's end of the archive.
-struct Sending {
-    pieces: Receiver<Piece>,
-    due: Instant,
-    rate: Rate,
-    transfer: Arc<Transfer>,
+struct BackupStream {
+    chunks: Receiver<Chunk>,
+    next_send_at: Instant,
+    rate: TransferRate,
+    transfer: Arc<BackupTransfer>,
     /// Held until the last piece has left.
     _memory: Arc<Reservation>,
 }
 
-impl Sending {
-    async fn next(mut self) -> Option<(Piece, Self)> {
-        self.transfer.wanted();
-        let piece = match self.pieces.recv().await {
+impl BackupStream {
+    async fn next(mut self) -> Option<(Chunk, Self)> {
+        self.transfer.record_chunk_read();
+        let chunk = match self.chunks.recv().await {
             // Without an error the archive would seem to end here.
             None if self.transfer.revoked().is_cancelled() => Err(io::ErrorKind::TimedOut.into()),
-            piece => piece?,
+            chunk => chunk?,
         };
-        tokio::time::sleep_until(self.due).await;
-        let length = piece.as_ref().map_or(0, Bytes::len);
+        tokio::time::sleep_until(self.next_send_at).await;
+        let length = chunk.as_ref().map_or(0, Bytes::len);
         // A client that was slower than the rate does not get a burst for it.
-        self.due = self.due.max(Instant::now()) + self.rate.time_of(length);
-        self.transfer.given();
-        Some((piece, self))
+        self.next_send_at = self.next_send_at.max(Instant::now()) + self.rate.duration_for(length);
+        self.transfer.record_chunk_sent();
+        Some((chunk, self))
     }
 }
 
-fn send(backup: BackupAnswer, out: &Sender<Piece>) {
+fn send(backup: PreparedBackup, out: &Sender<Chunk>) {
     let (revision, started) = (backup.manifest().revision().0, Instant::now());
     tracing::info!(
         revision,
@@ -113,19 +113,19 @@ fn send(backup: BackupAnswer, out: &Sender<Piece>) {
     }
 }
 
-fn write(backup: &BackupAnswer, out: &Sender<Piece>) -> io::Result<()> {
+fn write(backup: &PreparedBackup, out: &Sender<Chunk>) -> io::Result<()> {
     let manifest = backup.manifest();
-    let mut archive = Archive {
-        tar: tar::Builder::new(Pieces {
+    let mut archive = TarWriter {
+        tar: tar::Builder::new(ChunkWriter {
             out,
             transfer: backup.transfer(),
-            piece: BytesMut::with_capacity(BACKUP_PIECE_BYTES),
+            chunk: BytesMut::with_capacity(BACKUP_PIECE_BYTES),
         }),
-        sums: Sums::default(),
-        seconds: u64::try_from(manifest.stamp().as_micros() / 1_000_000).unwrap_or(0),
+        checksums: Sums::default(),
+        mtime: u64::try_from(manifest.stamp().as_micros() / 1_000_000).unwrap_or(0),
     };
-    let list = manifest.to_json();
-    archive.append(MANIFEST, list.len() as u64, &*list)?;
+    let manifest_json = manifest.to_json();
+    archive.append(MANIFEST, manifest_json.len() as u64, &*manifest_json)?;
     for file in &manifest.files {
         archive.append(
             &file.path(),
@@ -136,20 +136,21 @@ fn write(backup: &BackupAnswer, out: &Sender<Piece>) -> io::Result<()> {
     archive.finish()
 }
 
-struct Archive<'a> {
-    tar: tar::Builder<Pieces<'a>>,
-    sums: Sums,
+struct TarWriter<'a> {
+    tar: tar::Builder<ChunkWriter<'a>>,
+    checksums: Sums,
     /// The time that entries have.
-    seconds: u64,
+    mtime: u64,
 }
 
-impl Archive<'_> {
+impl TarWriter<'_> {
     fn append(&mut self, path: &str, bytes: u64, contents: impl Read) -> io::Result<()> {
-        let mut contents = Summed { inner: contents.take(bytes), summing: Summing::default() };
+        let mut contents =
+            ChecksumReader { inner: contents.take(bytes), hasher: Summing::default() };
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes);
         header.set_mode(0o600);
-        header.set_mtime(self.seconds);
+        header.set_mtime(self.mtime);
         self.tar.append_data(&mut header, path, &mut contents)?;
         let missing = contents.inner.limit();
         if missing > 0 {
@@ -158,58 +159,58 @@ impl Archive<'_> {
                 format!("{path} ended {missing} bytes early"),
             ));
         }
-        self.sums.add(path, contents.summing.finish());
+        self.checksums.add(path, contents.hasher.finish());
         Ok(())
     }
 
     fn finish(mut self) -> io::Result<()> {
-        let sums = self.sums.to_text();
-        self.append(SUMS, sums.len() as u64, sums.as_bytes())?;
+        let checksums = self.checksums.to_text();
+        self.append(SUMS, checksums.len() as u64, checksums.as_bytes())?;
         self.tar.into_inner()?.flush()
     }
 }
 
 /// Computes the checksum of what is read through it.
-struct Summed<R> {
+struct ChecksumReader<R> {
     inner: io::Take<R>,
-    summing: Summing,
+    hasher: Summing,
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
-        self.summing.update(buffer.get(..length).unwrap_or_default());
+        self.hasher.update(buffer.get(..length).unwrap_or_default());
         Ok(length)
     }
 }
 
 /// Sends what is written to it in pieces of one size.
-struct Pieces<'a> {
-    out: &'a Sender<Piece>,
-    transfer: Arc<Transfer>,
-    piece: BytesMut,
+struct ChunkWriter<'a> {
+    out: &'a Sender<Chunk>,
+    transfer: Arc<BackupTransfer>,
+    chunk: BytesMut,
 }
 
-impl Write for Pieces<'_> {
+impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(BACKUP_PIECE_BYTES - self.piece.len());
-        self.piece.extend_from_slice(bytes.get(..taken).unwrap_or_default());
-        if self.piece.len() == BACKUP_PIECE_BYTES {
+        let accepted = bytes.len().min(BACKUP_PIECE_BYTES - self.chunk.len());
+        self.chunk.extend_from_slice(bytes.get(..accepted).unwrap_or_default());
+        if self.chunk.len() == BACKUP_PIECE_BYTES {
             self.flush()?;
         }
-        Ok(taken)
+        Ok(accepted)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = std::mem::replace(&mut self.piece, BytesMut::with_capacity(BACKUP_PIECE_BYTES));
+        let chunk = std::mem::replace(&mut self.chunk, BytesMut::with_capacity(BACKUP_PIECE_BYTES));
         let is_sent = Handle::current().block_on(async {
             tokio::select! {
                 biased;
                 () = self.transfer.revoked().cancelled() => false,
-                sent = self.out.send(Ok(piece.freeze())) => sent.is_ok(),
+                sent = self.out.send(Ok(chunk.freeze())) => sent.is_ok(),
             }
         });
         if is_sent { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_types::{Header, Revision};
 
 use super::Response;
-use crate::request::accept::Form;
+use crate::request::accept::ResponseFormat;
 
 /// Which sites may embed an answer.
 pub(crate) const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
@@ -58,21 +58,21 @@ pub(crate) fn no_content() -> Response {
 }
 
 /// The ETag of an entry in one of its forms: two forms of one state must not share a strong ETag.
-pub(crate) fn etag(header: &Header, form: Form) -> HeaderValue {
+pub(crate) fn etag(header: &Header, format: ResponseFormat) -> HeaderValue {
     use std::io::Write;
 
     let mut text = Vec::with_capacity(24);
-    let _ = match form {
-        Form::Json => write!(text, "\"{}\"", header.revision),
-        Form::Raw => write!(text, "\"{}-raw\"", header.revision),
+    let _ = match format {
+        ResponseFormat::Json => write!(text, "\"{}\"", header.revision),
+        ResponseFormat::Raw => write!(text, "\"{}-raw\"", header.revision),
     };
     HeaderValue::from_maybe_shared(bytes::Bytes::from(text))
         .unwrap_or(HeaderValue::from_static("\"\""))
 }
 
 /// The headers that tell an entry's state.
-pub(crate) fn describe(headers: &mut HeaderMap, entry: &Header, form: Form) {
-    headers.insert(header::ETAG, etag(entry, form));
+pub(crate) fn set_entry_headers(headers: &mut HeaderMap, entry: &Header, format: ResponseFormat) {
+    headers.insert(header::ETAG, etag(entry, format));
     if entry.expires_at.is_some() {
         no_store(headers);
     }
@@ -84,7 +84,7 @@ pub(crate) fn no_store(headers: &mut HeaderMap) {
 }
 
 /// Tells how far a stale answer reaches.
-pub(crate) fn applied(headers: &mut HeaderMap, revision: Option<Revision>) {
+pub(crate) fn set_applied_revision(headers: &mut HeaderMap, revision: Option<Revision>) {
     if let Some(revision) = revision {
         headers.insert(KV_APPLIED_REVISION, HeaderValue::from(revision.0));
     }

@@ -10,19 +10,19 @@ use serde::{Deserialize, Deserializer, de::Visitor};
 use serde_json::value::RawValue;
 
 use super::{
-    given_ttl::GivenTtl,
     json::{self, Text},
-    patch_body::GivenPatch,
-    put_body::{Given, GivenValue, value_of},
+    patch_body::PatchInput,
+    put_body::{ValueInput, ValueLiteral, validate_value},
+    ttl_input::TtlInput,
 };
 use crate::{
-    problem::{Faults, Kind, Problem},
+    problem::{Kind, Problem, ValidationErrors},
     request::conditions,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ItemIn<'a> {
+struct BatchItemInput<'a> {
     #[serde(borrow)]
     key: Text<'a>,
     #[serde(borrow, default, deserialize_with = "json::present")]
@@ -42,7 +42,7 @@ struct ItemIn<'a> {
     #[serde(default, deserialize_with = "json::present")]
     content_type: Option<String>,
     #[serde(default, deserialize_with = "json::present")]
-    ttl: Option<GivenTtl>,
+    ttl: Option<TtlInput>,
     #[serde(default, deserialize_with = "json::present")]
     if_match: Option<IfMatch>,
     #[serde(default, deserialize_with = "json::present")]
@@ -51,9 +51,9 @@ struct ItemIn<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct BatchIn<'a> {
-    #[serde(borrow, deserialize_with = "drafts_in")]
-    items: Vec<Draft<'a>>,
+struct BatchInput<'a> {
+    #[serde(borrow, deserialize_with = "deserialize_items")]
+    items: Vec<DraftItem<'a>>,
 }
 
 /// `if_match` of an item: a revision as a number, or an ETag.
@@ -64,8 +64,8 @@ enum IfMatch {
 
 impl<'de> Deserialize<'de> for IfMatch {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct NumberOrText;
-        impl Visitor<'_> for NumberOrText {
+        struct IfMatchVisitor;
+        impl Visitor<'_> for IfMatchVisitor {
             type Value = IfMatch;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a revision or an ETag")
@@ -77,15 +77,17 @@ impl<'de> Deserialize<'de> for IfMatch {
                 Ok(IfMatch::Tag(tag.to_owned()))
             }
         }
-        deserializer.deserialize_any(NumberOrText)
+        deserializer.deserialize_any(IfMatchVisitor)
     }
 }
 
 /// Items up to the limit and no further: a body of millions of empty objects must not become millions of structs.
-fn drafts_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Draft<'de>>, D::Error> {
-    struct Items;
-    impl<'de> Visitor<'de> for Items {
-        type Value = Vec<Draft<'de>>;
+fn deserialize_items<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<DraftItem<'de>>, D::Error> {
+    struct ItemsVisitor;
+    impl<'de> Visitor<'de> for ItemsVisitor {
+        type Value = Vec<DraftItem<'de>>;
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("an array of items")
         }
@@ -94,25 +96,25 @@ fn drafts_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Draft<'de
             mut sequence: A,
         ) -> Result<Self::Value, A::Error> {
             let mut items = Vec::new();
-            while let Some(item) = sequence.next_element::<ItemIn<'_>>()? {
+            while let Some(item) = sequence.next_element::<BatchItemInput<'_>>()? {
                 if items.len() == BATCH_ITEMS_MAX {
                     return Err(serde::de::Error::custom("too many items"));
                 }
-                items.push(Draft::from(item));
+                items.push(DraftItem::from(item));
             }
             Ok(items)
         }
     }
-    deserializer.deserialize_seq(Items)
+    deserializer.deserialize_seq(ItemsVisitor)
 }
 
 /// What is known of an item before its rules are checked.
 #[derive(Default)]
-struct Draft<'a> {
+struct DraftItem<'a> {
     key: Option<Cow<'a, str>>,
-    value: GivenValue<'a>,
+    value: ValueInput<'a>,
     /// Its time to live stands with the value.
-    patch: GivenPatch<'a>,
+    patch: PatchInput<'a>,
     delete: Option<bool>,
     check: Option<bool>,
     if_match: Option<IfMatch>,
@@ -129,30 +131,30 @@ pub(crate) fn parse_batch(
     value_bytes_max: usize,
 ) -> Result<WriteBatch, Problem> {
     let text = json::text(body)?;
-    let mut faults = Faults::default();
-    let drafts = match serde_json::from_str::<BatchIn<'_>>(text) {
+    let mut errors = ValidationErrors::default();
+    let drafts = match serde_json::from_str::<BatchInput<'_>>(text) {
         Ok(batch) => batch.items,
-        Err(error) if json::is_syntax(&error) => return Err(json::syntax(&error)),
+        Err(error) if json::is_syntax_error(&error) => return Err(json::syntax_problem(&error)),
         Err(_) => {
             json::check_syntax(text)?;
-            draft_batch(text, &mut faults)
+            parse_batch_by_field(text, &mut errors)
         }
     };
     let mut positions = Vec::with_capacity(drafts.len());
     let mut items = Vec::with_capacity(drafts.len());
     for (index, draft) in drafts.into_iter().enumerate() {
-        if let Some(item) = item(draft, index, value_bytes_max, &mut faults) {
+        if let Some(item) = item(draft, index, value_bytes_max, &mut errors) {
             positions.push(index);
             items.push(item);
         }
     }
-    if items.is_empty() && faults.count() > 0 {
-        return Err(Problem::with_faults(Kind::BadItems, faults));
+    if items.is_empty() && errors.count() > 0 {
+        return Err(Problem::with_errors(Kind::BadBody, errors));
     }
     // Keys are kept aside only where there is something to tell about them.
     let keys: Vec<Key> = items.iter().map(|item| item.key.clone()).collect();
     match WriteBatch::new(items, idempotency_key) {
-        Ok(batch) if faults.count() == 0 => return Ok(batch),
+        Ok(batch) if errors.count() == 0 => return Ok(batch),
         Ok(_) => {}
         Err(BatchError::DuplicateKeys(duplicates)) => {
             let position = |at: usize| positions.get(at).copied().unwrap_or(at);
@@ -162,39 +164,43 @@ pub(crate) fn parse_batch(
                     "the key \"{key}\" occurs twice: here and at /items/{}",
                     position(first)
                 );
-                faults.push(format!("/items/{}/key", position(at)), detail);
+                errors.push(format!("/items/{}/key", position(at)), detail);
             }
         }
-        Err(error) => faults.push("/items", error.to_string()),
+        Err(error) => errors.push("/items", error.to_string()),
     }
-    Err(Problem::with_faults(Kind::BadItems, faults))
+    Err(Problem::with_errors(Kind::BadBody, errors))
 }
 
 /// Goes through a batch that does not fit, and notes every fault of form.
-fn draft_batch<'a>(text: &'a str, faults: &mut Faults) -> Vec<Draft<'a>> {
-    let Some([items]) = json::members(text, "", &["items"], faults) else { return Vec::new() };
+fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec<DraftItem<'a>> {
+    let Some([items]) = json::fields(text, "", &["items"], errors) else { return Vec::new() };
     let too_long = |items| BatchError::TooLong { items }.to_string();
     let items =
-        json::elements(items, "items", BATCH_ITEMS_MAX, too_long, faults).unwrap_or_default();
+        json::elements(items, "items", BATCH_ITEMS_MAX, too_long, errors).unwrap_or_default();
     let drafts = items.into_iter().enumerate().map(|(index, raw)| {
         let at = format!("/items/{index}");
-        let members = json::members(raw.get(), &at, &MEMBERS, faults)?;
-        if members[0].is_none() {
-            faults.push(json::pointer(&at, "key"), "the member is missing");
+        let fields = json::fields(raw.get(), &at, &ITEM_FIELDS, errors)?;
+        if fields[0].is_none() {
+            errors.push(json::pointer(&at, "key"), "the member is missing");
         }
-        Some(draft(&at, faults, members))
+        Some(draft(&at, errors, fields))
     });
     drafts.map(Option::unwrap_or_default).collect()
 }
 
 /// The members of an item.
 #[rustfmt::skip]
-const MEMBERS: [&str; 12] = [
+const ITEM_FIELDS: [&str; 12] = [
     "key", "value", "merge", "increment", "delete", "check", "encoding", "content_type", "ttl", "initial_ttl", "if_match", "if_none_match",
 ];
 
 /// Reads the members of an item one by one, noting each that has another type than it must.
-fn draft<'a>(at: &str, faults: &mut Faults, members: [Option<&'a RawValue>; 12]) -> Draft<'a> {
+fn draft<'a>(
+    at: &str,
+    errors: &mut ValidationErrors,
+    fields: [Option<&'a RawValue>; 12],
+) -> DraftItem<'a> {
     let [
         key,
         value,
@@ -208,37 +214,37 @@ fn draft<'a>(at: &str, faults: &mut Faults, members: [Option<&'a RawValue>; 12])
         initial_ttl,
         if_match,
         if_none_match,
-    ] = members;
-    Draft {
+    ] = fields;
+    DraftItem {
         key: key
-            .and_then(|raw| json::member(raw, || json::pointer(at, "key"), "a string", faults))
+            .and_then(|raw| json::field(raw, || json::pointer(at, "key"), "a string", errors))
             .map(|Text(text)| text),
-        value: GivenValue::read(at, [value, encoding, content_type, ttl], faults),
-        patch: GivenPatch::read(at, [merge, increment, None, initial_ttl], faults),
+        value: ValueInput::read(at, [value, encoding, content_type, ttl], errors),
+        patch: PatchInput::read(at, [merge, increment, None, initial_ttl], errors),
         delete: delete
-            .and_then(|raw| json::member(raw, || json::pointer(at, "delete"), "true", faults)),
+            .and_then(|raw| json::field(raw, || json::pointer(at, "delete"), "true", errors)),
         check: check
-            .and_then(|raw| json::member(raw, || json::pointer(at, "check"), "true", faults)),
+            .and_then(|raw| json::field(raw, || json::pointer(at, "check"), "true", errors)),
         if_match: if_match.and_then(|raw| {
-            json::member(raw, || json::pointer(at, "if_match"), "a revision or an ETag", faults)
+            json::field(raw, || json::pointer(at, "if_match"), "a revision or an ETag", errors)
         }),
         if_none_match: if_none_match.and_then(|raw| {
-            json::member(raw, || json::pointer(at, "if_none_match"), "\"*\"", faults)
+            json::field(raw, || json::pointer(at, "if_none_match"), "\"*\"", errors)
         }),
     }
 }
 
-impl<'a> From<ItemIn<'a>> for Draft<'a> {
-    fn from(item: ItemIn<'a>) -> Self {
+impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
+    fn from(item: BatchItemInput<'a>) -> Self {
         Self {
             key: Some(item.key.0),
-            value: GivenValue {
-                value: item.value.map(|Text(text)| Given::Text(text)),
+            value: ValueInput {
+                value: item.value.map(|Text(text)| ValueLiteral::Text(text)),
                 encoding: item.encoding,
                 content_type: item.content_type,
                 ttl: item.ttl,
             },
-            patch: GivenPatch {
+            patch: PatchInput {
                 merge: item.merge,
                 increment: item.increment,
                 ttl: None,
@@ -254,69 +260,70 @@ impl<'a> From<ItemIn<'a>> for Draft<'a> {
 
 /// An item, if it breaks no rule. A member that is missing here was noted already.
 fn item(
-    draft: Draft<'_>,
+    draft: DraftItem<'_>,
     index: usize,
     value_bytes_max: usize,
-    faults: &mut Faults,
+    errors: &mut ValidationErrors,
 ) -> Option<Item> {
-    let Draft { key, value, patch, delete, check, if_match, if_none_match } = draft;
+    let DraftItem { key, value, patch, delete, check, if_match, if_none_match } = draft;
     let is_patch = patch.merge.is_some() || patch.increment.is_some();
     if key.is_none() && value.value.is_none() && !is_patch && delete.is_none() && check.is_none() {
         // It is no object, or one without anything that counts, and was noted.
         return None;
     }
-    let before = faults.count();
+    let errors_before = errors.count();
     let at = || format!("/items/{index}");
     let key = key.and_then(|text| {
         Key::new(&text)
-            .map_err(|error| faults.push(json::pointer(&at(), "key"), error.to_string()))
+            .map_err(|error| errors.push(json::pointer(&at(), "key"), error.to_string()))
             .ok()
     });
-    let condition = condition_of(if_match, if_none_match, at, faults);
+    let condition = parse_condition(if_match, if_none_match, at, errors);
     // Generated clients send what is not set as false.
     let flags = (delete.filter(|is_set| *is_set), check.filter(|is_set| *is_set));
-    let is_given = [
+    let is_present = [
         value.encoding.is_some(),
         value.content_type.is_some(),
         value.ttl.is_some(),
         patch.initial_ttl.is_some(),
     ];
-    let mut refuse = |allowed: &[&str]| {
-        for (member, _) in ["encoding", "content_type", "ttl", "initial_ttl"]
+    let mut allow_only = |allowed: &[&str]| {
+        for (field, _) in ["encoding", "content_type", "ttl", "initial_ttl"]
             .iter()
-            .zip(is_given)
-            .filter(|(_, is_given)| *is_given)
+            .zip(is_present)
+            .filter(|(_, is_present)| *is_present)
         {
-            if !allowed.contains(member) {
-                let owner = if *member == "initial_ttl" { "an increment" } else { "a value" };
-                faults.push(
-                    json::pointer(&at(), member),
-                    format!("it belongs to {owner}, and the item has none"),
+            if !allowed.contains(field) {
+                let required = if *field == "initial_ttl" { "an increment" } else { "a value" };
+                errors.push(
+                    json::pointer(&at(), field),
+                    format!("it belongs to {required}, and the item has none"),
                 );
             }
         }
     };
     let mutation = match (value.value.is_some(), is_patch, flags) {
         (true, false, (None, None)) => {
-            refuse(&["encoding", "content_type", "ttl"]);
-            let GivenValue { value, encoding, content_type, ttl } = value;
-            let value = value_of(value, encoding.as_deref(), content_type.as_deref(), at, faults);
-            let expiry = GivenTtl::of_value(ttl, at, faults);
+            allow_only(&["encoding", "content_type", "ttl"]);
+            let ValueInput { value, encoding, content_type, ttl } = value;
+            let value =
+                validate_value(value, encoding.as_deref(), content_type.as_deref(), at, errors);
+            let expiry = TtlInput::expiry_for_put(ttl, at, errors);
             value.map(|value| Mutation::put(value, expiry))
         }
         (false, true, (None, None)) => {
-            refuse(&["ttl", "initial_ttl"]);
-            let patch = GivenPatch { ttl: value.ttl, ..patch }.check(&at(), faults);
+            allow_only(&["ttl", "initial_ttl"]);
+            let patch = PatchInput { ttl: value.ttl, ..patch }.validate(&at(), errors);
             patch.map(|(edit, expiry)| Mutation::Patch(Patch { edit, expiry, value_bytes_max }))
         }
         (false, false, (Some(_), None)) => {
-            refuse(&[]);
+            allow_only(&[]);
             Some(Mutation::Delete)
         }
         (false, false, (None, Some(_))) => {
-            refuse(&[]);
+            allow_only(&[]);
             if condition.is_none() {
-                faults.push(
+                errors.push(
                     json::pointer(&at(), "check"),
                     "a check has a condition: if_match or if_none_match",
                 );
@@ -324,21 +331,21 @@ fn item(
             Some(Mutation::Check)
         }
         _ => {
-            faults.push(at(), "an item has exactly one of value, merge, increment, \"delete\": true and \"check\": true");
+            errors.push(at(), "an item has exactly one of value, merge, increment, \"delete\": true and \"check\": true");
             None
         }
     };
-    (faults.count() == before).then_some(())?;
+    (errors.count() == errors_before).then_some(())?;
     Some(Item { key: key?, mutation: mutation?, condition })
 }
 
-fn condition_of(
+fn parse_condition(
     if_match: Option<IfMatch>,
     if_none_match: Option<String>,
     at: impl Fn() -> String,
-    faults: &mut Faults,
+    errors: &mut ValidationErrors,
 ) -> Option<Condition> {
-    let (member, condition) = match (if_match, if_none_match) {
+    let (field, condition) = match (if_match, if_none_match) {
         (None, None) => return None,
         (Some(_), Some(_)) => {
             ("if_none_match", Err("if_match and if_none_match can't be used together"))
@@ -349,5 +356,5 @@ fn condition_of(
         (Some(IfMatch::Tag(tag)), None) => ("if_match", conditions::if_match(&tag)),
         (None, Some(tag)) => ("if_none_match", conditions::if_none_match(&tag)),
     };
-    condition.map_err(|detail| faults.push(json::pointer(&at(), member), detail)).ok()
+    condition.map_err(|detail| errors.push(json::pointer(&at(), field), detail)).ok()
 }

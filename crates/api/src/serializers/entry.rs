@@ -21,10 +21,10 @@ use super::time::write_time;
 /// Answers up to about this size are sent in one piece; larger ones in chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Bytes of a value that are written at one time. A multiple of three, so that pieces of base64 join without padding.
-const PIECE_BYTES: usize = 48 << 10;
+const SEGMENT_BYTES: usize = 48 << 10;
 
 /// How an entry begins that tells of a change.
-const PUT: &[u8] = b"{\"type\":\"put\",";
+const PUT_CHANGE_PREFIX: &[u8] = b"{\"type\":\"put\",";
 
 /// Leaves out the quotes around a string, so that a long one can be written in pieces.
 struct NoQuotes;
@@ -75,7 +75,7 @@ fn encoding(entry: &Entry) -> Option<Encoding> {
 }
 
 /// An entry up to its value, which follows unless only the header was read.
-fn write_head(out: &mut Vec<u8>, entry: &Entry, encoding: Option<Encoding>) {
+fn write_before_value(out: &mut Vec<u8>, entry: &Entry, encoding: Option<Encoding>) {
     out.extend_from_slice(b"\"key\":\"");
     write_escaped(out, entry.key.as_str());
     out.extend_from_slice(match encoding {
@@ -86,38 +86,39 @@ fn write_head(out: &mut Vec<u8>, entry: &Entry, encoding: Option<Encoding>) {
 }
 
 /// Appends a piece of a value from `from` on, and returns where the next begins.
-fn write_piece(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usize) -> usize {
+fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usize) -> usize {
     let rest = value.get(from..).unwrap_or_default();
     match encoding {
         Encoding::Text => {
-            let mut length = rest.len().min(PIECE_BYTES);
+            let mut length = rest.len().min(SEGMENT_BYTES);
             // Never between the bytes of one character, which have the form 10xxxxxx.
             while length < rest.len() && rest.get(length).is_some_and(|byte| byte & 0xc0 == 0x80) {
                 length -= 1;
             }
-            let piece = rest.get(..length).unwrap_or_default();
-            write_escaped(out, std::str::from_utf8(piece).unwrap_or_default());
+            let segment = rest.get(..length).unwrap_or_default();
+            write_escaped(out, std::str::from_utf8(segment).unwrap_or_default());
             from + length
         }
         Encoding::Base64 => {
-            let piece = rest.get(..rest.len().min(PIECE_BYTES)).unwrap_or_default();
+            let segment = rest.get(..rest.len().min(SEGMENT_BYTES)).unwrap_or_default();
             let start = out.len();
-            out.resize(start + piece.len().div_ceil(3) * 4, 0);
-            let written =
-                STANDARD.encode_slice(piece, out.get_mut(start..).unwrap_or_default()).unwrap_or(0);
+            out.resize(start + segment.len().div_ceil(3) * 4, 0);
+            let written = STANDARD
+                .encode_slice(segment, out.get_mut(start..).unwrap_or_default())
+                .unwrap_or(0);
             out.truncate(start + written);
-            from + piece.len()
+            from + segment.len()
         }
         Encoding::Json => {
-            let piece = rest.get(..rest.len().min(PIECE_BYTES)).unwrap_or_default();
-            out.extend_from_slice(piece);
-            from + piece.len()
+            let segment = rest.get(..rest.len().min(SEGMENT_BYTES)).unwrap_or_default();
+            out.extend_from_slice(segment);
+            from + segment.len()
         }
     }
 }
 
 /// What follows the value.
-fn write_tail(
+fn write_after_value(
     out: &mut Vec<u8>,
     Entry { header, media_type, .. }: &Entry,
     encoding: Option<Encoding>,
@@ -161,29 +162,29 @@ fn write_number(out: &mut Vec<u8>, number: u64) {
 /// Appends a whole entry.
 pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.push(b'{');
-    write_members(out, entry);
+    write_fields(out, entry);
 }
 
-fn write_members(out: &mut Vec<u8>, entry: &Entry) {
+fn write_fields(out: &mut Vec<u8>, entry: &Entry) {
     let encoding = encoding(entry);
-    write_head(out, entry, encoding);
+    write_before_value(out, entry, encoding);
     if let (Some(value), Some(encoding)) = (&entry.value, encoding) {
-        let mut at = 0;
-        while at < value.len() {
-            at = write_piece(out, value, encoding, at);
+        let mut offset = 0;
+        while offset < value.len() {
+            offset = write_segment(out, value, encoding, offset);
         }
     }
-    write_tail(out, entry, encoding);
+    write_after_value(out, entry, encoding);
 }
 
-fn weight(entry: &Entry) -> usize {
+fn estimated_size(entry: &Entry) -> usize {
     let media_type =
         entry.media_type.as_ref().map_or(0, |media_type| media_type.as_str().len() + 24);
     entry.key.as_bytes().len() + entry.value.as_ref().map_or(0, Bytes::len) + media_type + 224
 }
 
 /// An element of a list.
-pub(crate) enum Line {
+pub(crate) enum ArrayElement {
     Entry(Entry),
     /// An entry as a change.
     Put(Entry),
@@ -193,10 +194,10 @@ pub(crate) enum Line {
     Json(Vec<u8>),
 }
 
-impl Line {
-    fn weight(&self) -> usize {
+impl ArrayElement {
+    fn estimated_size(&self) -> usize {
         match self {
-            Self::Entry(entry) | Self::Put(entry) => weight(entry),
+            Self::Entry(entry) | Self::Put(entry) => estimated_size(entry),
             Self::Null => 5,
             Self::Json(text) => text.len() + 1,
         }
@@ -206,8 +207,8 @@ impl Line {
         match self {
             Self::Entry(entry) => write_entry(out, entry),
             Self::Put(entry) => {
-                out.extend_from_slice(PUT);
-                write_members(out, entry);
+                out.extend_from_slice(PUT_CHANGE_PREFIX);
+                write_fields(out, entry);
             }
             Self::Null => out.extend_from_slice(b"null"),
             Self::Json(text) => out.extend_from_slice(text),
@@ -216,79 +217,88 @@ impl Line {
 }
 
 /// Bytes of an answer. All but small ones keep alive what accounts for them, until they are sent.
-fn sent(out: Vec<u8>, share: impl Send + 'static) -> Bytes {
-    if out.len() <= INLINE_VALUE_BYTES_MAX { Bytes::from(out) } else { keep_alive(out, share) }
+fn into_bytes(out: Vec<u8>, reservation: impl Send + 'static) -> Bytes {
+    if out.len() <= INLINE_VALUE_BYTES_MAX {
+        Bytes::from(out)
+    } else {
+        keep_alive(out, reservation)
+    }
 }
 
 /// The body that shows one entry. A large value holds its share of the budget itself.
 pub(crate) fn entry_body(entry: Entry) -> Body {
-    if weight(&entry) <= CHUNK_BYTES {
-        let mut out = Vec::with_capacity(weight(&entry));
+    if estimated_size(&entry) <= CHUNK_BYTES {
+        let mut out = Vec::with_capacity(estimated_size(&entry));
         write_entry(&mut out, &entry);
-        return Body::from(sent(out, entry.value));
+        return Body::from(into_bytes(out, entry.value));
     }
-    let share = entry.value.clone();
-    Body::new(Lines::new(vec![Line::Entry(entry)], Vec::new(), Vec::new(), share))
+    let reservation = entry.value.clone();
+    Body::new(ChunkedArrayBody::new(
+        vec![ArrayElement::Entry(entry)],
+        Vec::new(),
+        Vec::new(),
+        reservation,
+    ))
 }
 
 /// The body that shows lines between two texts, separated by commas. What accounts for their memory is kept until they are sent.
-pub(crate) fn lines_body(
+pub(crate) fn array_body(
     before: Vec<u8>,
-    lines: Vec<Line>,
+    elements: Vec<ArrayElement>,
     after: Vec<u8>,
-    share: impl Send + Sync + 'static,
+    reservation: impl Send + Sync + 'static,
 ) -> Body {
-    let weight: usize = lines.iter().map(Line::weight).sum();
-    if weight > CHUNK_BYTES {
-        return Body::new(Lines::new(lines, before, after, Arc::new(share)));
+    let estimated_size: usize = elements.iter().map(ArrayElement::estimated_size).sum();
+    if estimated_size > CHUNK_BYTES {
+        return Body::new(ChunkedArrayBody::new(elements, before, after, Arc::new(reservation)));
     }
     let mut out = before;
-    out.reserve(weight + after.len());
-    for (place, line) in lines.iter().enumerate() {
-        if place > 0 {
+    out.reserve(estimated_size + after.len());
+    for (index, element) in elements.iter().enumerate() {
+        if index > 0 {
             out.push(b',');
         }
-        line.write(&mut out);
+        element.write(&mut out);
     }
     out.extend_from_slice(&after);
-    Body::from(sent(out, share))
+    Body::from(into_bytes(out, reservation))
 }
 
 /// Lines as a stream of chunks. An entry is dropped as soon as it is written; their share of the budget, with the last chunk.
-struct Lines<S> {
+struct ChunkedArrayBody<S> {
     before: Vec<u8>,
-    lines: std::vec::IntoIter<Line>,
+    elements: std::vec::IntoIter<ArrayElement>,
     /// An entry whose value is not written to its end: its encoding and how far.
     current: Option<(Entry, Encoding, usize)>,
     after: Option<Vec<u8>>,
     is_first: bool,
-    share: S,
+    reservation: S,
 }
 
-impl<S> Lines<S> {
-    fn new(lines: Vec<Line>, before: Vec<u8>, after: Vec<u8>, share: S) -> Self {
+impl<S> ChunkedArrayBody<S> {
+    fn new(elements: Vec<ArrayElement>, before: Vec<u8>, after: Vec<u8>, reservation: S) -> Self {
         Self {
             before,
-            lines: lines.into_iter(),
+            elements: elements.into_iter(),
             current: None,
             after: Some(after),
             is_first: true,
-            share,
+            reservation,
         }
     }
 
     /// Writes the next part of what is left; `false` at the end.
     fn step(&mut self, out: &mut Vec<u8>) -> bool {
-        if let Some((entry, encoding, at)) = &mut self.current {
+        if let Some((entry, encoding, offset)) = &mut self.current {
             let value = entry.value.as_deref().unwrap_or_default();
-            *at = write_piece(out, value, *encoding, *at);
-            if *at >= value.len() {
-                write_tail(out, entry, Some(*encoding));
+            *offset = write_segment(out, value, *encoding, *offset);
+            if *offset >= value.len() {
+                write_after_value(out, entry, Some(*encoding));
                 self.current = None;
             }
             return true;
         }
-        let Some(next) = self.lines.next() else {
+        let Some(next) = self.elements.next() else {
             let Some(after) = self.after.take() else { return false };
             out.extend_from_slice(&after);
             return true;
@@ -296,21 +306,23 @@ impl<S> Lines<S> {
         if !std::mem::take(&mut self.is_first) {
             out.push(b',');
         }
-        let is_put = matches!(next, Line::Put(_));
+        let is_put = matches!(next, ArrayElement::Put(_));
         match next {
-            Line::Entry(entry) | Line::Put(entry) if weight(&entry) > PIECE_BYTES => {
-                out.extend_from_slice(if is_put { PUT } else { b"{" });
+            ArrayElement::Entry(entry) | ArrayElement::Put(entry)
+                if estimated_size(&entry) > SEGMENT_BYTES =>
+            {
+                out.extend_from_slice(if is_put { PUT_CHANGE_PREFIX } else { b"{" });
                 let encoding = encoding(&entry);
-                write_head(out, &entry, encoding);
+                write_before_value(out, &entry, encoding);
                 self.current = encoding.map(|encoding| (entry, encoding, 0));
             }
-            line => line.write(out),
+            element => element.write(out),
         }
         true
     }
 }
 
-impl<S: Clone + Send + Unpin + 'static> HttpBody for Lines<S> {
+impl<S: Clone + Send + Unpin + 'static> HttpBody for ChunkedArrayBody<S> {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -321,7 +333,9 @@ impl<S: Clone + Send + Unpin + 'static> HttpBody for Lines<S> {
         let mut out = std::mem::take(&mut self.before);
         out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
         while out.len() < CHUNK_BYTES && self.step(&mut out) {}
-        Poll::Ready((!out.is_empty()).then(|| Ok(Frame::data(sent(out, self.share.clone())))))
+        Poll::Ready(
+            (!out.is_empty()).then(|| Ok(Frame::data(into_bytes(out, self.reservation.clone())))),
+        )
     }
 
     fn is_end_stream(&self) -> bool {

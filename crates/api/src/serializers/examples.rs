@@ -38,14 +38,14 @@ pub(crate) fn document(key: &str, value: impl Into<Value>, version: u64, revisio
 /// An entry of a page with `keys_only`.
 pub(crate) fn listed(key: &str, revision: u64) -> Value {
     let mut entry = entry(key, "", 1, revision);
-    entry.as_object_mut().and_then(|members| members.remove("value"));
+    entry.as_object_mut().and_then(|fields| fields.remove("value"));
     entry
 }
 
 /// An object with one more member.
 pub(crate) fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
-    if let Some(members) = object.as_object_mut() {
-        members.insert(name.to_owned(), value.into());
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert(name.to_owned(), value.into());
     }
     object
 }

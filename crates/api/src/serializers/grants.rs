@@ -1,10 +1,10 @@
 //! Grants of tokens as JSON, in requests and answers.
 
-use kvstore_service::Right;
+use kvstore_service::Permission;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::problem::Faults;
+use crate::problem::ValidationErrors;
 
 /// Rights over the keys with one of some prefixes.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -20,7 +20,7 @@ pub(crate) struct Grant {
 impl From<&kvstore_service::Grant> for Grant {
     fn from(grant: &kvstore_service::Grant) -> Self {
         Self {
-            rights: grant.rights.iter().map(|right| right.name().to_owned()).collect(),
+            rights: grant.rights.iter().map(|permission| permission.name().to_owned()).collect(),
             prefixes: grant.prefixes.clone(),
         }
     }
@@ -28,23 +28,29 @@ impl From<&kvstore_service::Grant> for Grant {
 
 impl Grant {
     /// Validates the grant at this JSON pointer of a request.
-    pub(crate) fn check(self, pointer: &str, faults: &mut Faults) -> kvstore_service::Grant {
-        let right = |name: &String| Right::ALL.into_iter().find(|right| right.name() == name);
-        let rights: Vec<_> = self.rights.iter().filter_map(right).collect();
+    pub(crate) fn validate(
+        self,
+        pointer: &str,
+        errors: &mut ValidationErrors,
+    ) -> kvstore_service::Grant {
+        let permission = |name: &String| {
+            Permission::ALL.into_iter().find(|permission| permission.name() == name)
+        };
+        let rights: Vec<_> = self.rights.iter().filter_map(permission).collect();
         if rights.is_empty() || rights.len() < self.rights.len() {
-            faults.push(
+            errors.push(
                 format!("{pointer}/rights"),
                 "it has one or more of read, write, admin and metrics",
             );
         }
         if self.prefixes.iter().any(|prefix| prefix.is_empty()) {
-            faults.push(
+            errors.push(
                 format!("{pointer}/prefixes"),
                 "an empty prefix is all keys: leave the member out for that",
             );
         }
-        if !self.prefixes.is_empty() && rights.contains(&Right::Admin) {
-            faults.push(
+        if !self.prefixes.is_empty() && rights.contains(&Permission::Admin) {
+            errors.push(
                 format!("{pointer}/prefixes"),
                 "the right admin can give all rights over all keys: it goes with no prefix",
             );

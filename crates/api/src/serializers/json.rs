@@ -12,7 +12,7 @@ use serde::{
 };
 use serde_json::{error::Category, value::RawValue};
 
-use crate::problem::{Faults, Kind, Problem};
+use crate::problem::{Kind, Problem, ValidationErrors};
 
 /// The body as text.
 ///
@@ -35,11 +35,11 @@ pub(crate) fn text(body: &[u8]) -> Result<&str, Problem> {
 /// # Errors
 /// Says what is wrong, with line and column.
 pub(crate) fn check_syntax(text: &str) -> Result<(), Problem> {
-    serde_json::from_str::<&RawValue>(text).map(|_| ()).map_err(|error| syntax(&error))
+    serde_json::from_str::<&RawValue>(text).map(|_| ()).map_err(|error| syntax_problem(&error))
 }
 
 /// An error of serde_json as a problem.
-pub(crate) fn syntax(error: &serde_json::Error) -> Problem {
+pub(crate) fn syntax_problem(error: &serde_json::Error) -> Problem {
     let (line, column) = (error.line(), error.column());
     Problem::new(
         Kind::BadJson,
@@ -51,7 +51,7 @@ pub(crate) fn syntax(error: &serde_json::Error) -> Problem {
 }
 
 /// Whether the text itself is broken, rather than having another form than asked for.
-pub(crate) fn is_syntax(error: &serde_json::Error) -> bool {
+pub(crate) fn is_syntax_error(error: &serde_json::Error) -> bool {
     matches!(error.classify(), Category::Syntax | Category::Eof)
 }
 
@@ -63,34 +63,34 @@ pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 }
 
 /// The raw members of an object, in the order of `known`. Unknown and duplicate ones are faults, and so is anything but an object.
-pub(crate) fn members<'a, const N: usize>(
+pub(crate) fn fields<'a, const N: usize>(
     raw: &'a str,
     at: &str,
     known: &[&'static str; N],
-    faults: &mut Faults,
+    errors: &mut ValidationErrors,
 ) -> Option<[Option<&'a RawValue>; N]> {
     if !raw.trim_start().starts_with('{') {
-        faults.push(at, "it must be a JSON object");
+        errors.push(at, "it must be a JSON object");
         return None;
     }
     let mut deserializer = serde_json::Deserializer::from_str(raw);
-    let seed = Members { at, known, faults: &mut *faults };
+    let seed = FieldsVisitor { at, known, errors: &mut *errors };
     match seed.deserialize(&mut deserializer) {
-        Ok(members) => Some(members),
+        Ok(fields) => Some(fields),
         Err(error) => {
-            faults.push(at, json_fault(&error));
+            errors.push(at, json_fault(&error));
             None
         }
     }
 }
 
-struct Members<'f, const N: usize> {
+struct FieldsVisitor<'f, const N: usize> {
     at: &'f str,
     known: &'f [&'static str; N],
-    faults: &'f mut Faults,
+    errors: &'f mut ValidationErrors,
 }
 
-impl<'de, const N: usize> DeserializeSeed<'de> for Members<'_, N> {
+impl<'de, const N: usize> DeserializeSeed<'de> for FieldsVisitor<'_, N> {
     type Value = [Option<&'de RawValue>; N];
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
@@ -98,7 +98,7 @@ impl<'de, const N: usize> DeserializeSeed<'de> for Members<'_, N> {
     }
 }
 
-impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
+impl<'de, const N: usize> Visitor<'de> for FieldsVisitor<'_, N> {
     type Value = [Option<&'de RawValue>; N];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -112,13 +112,13 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
             match self.known.iter().zip(&mut found).find(|(known, _)| **known == name) {
                 Some((_, slot @ None)) => *slot = Some(raw),
                 Some((_, Some(_))) => {
-                    self.faults.push(pointer(self.at, &name), "the member occurs twice")
+                    self.errors.push(pointer(self.at, &name), "the member occurs twice")
                 }
                 None => {
-                    let takes = self.known.join(", ");
-                    self.faults.push(
+                    let supported = self.known.join(", ");
+                    self.errors.push(
                         pointer(self.at, &name),
-                        format!("the member is not known here; known are: {takes}"),
+                        format!("the member is not known here; known are: {supported}"),
                     );
                 }
             }
@@ -128,9 +128,9 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
 }
 
 /// A pointer to a member, escaped (RFC 6901) and not longer than a line.
-pub(crate) fn pointer(at: &str, member: &str) -> String {
-    let member: String = member.chars().take(80).collect();
-    format!("{at}/{}", member.replace('~', "~0").replace('/', "~1"))
+pub(crate) fn pointer(at: &str, field: &str) -> String {
+    let field: String = field.chars().take(80).collect();
+    format!("{at}/{}", field.replace('~', "~0").replace('/', "~1"))
 }
 
 /// The raw elements of the body's member `name`, an array that must be there. `too_long` says what is wrong with more than `max`.
@@ -139,26 +139,26 @@ pub(crate) fn elements<'a>(
     name: &str,
     max: usize,
     too_long: impl FnOnce(usize) -> String,
-    faults: &mut Faults,
+    errors: &mut ValidationErrors,
 ) -> Option<Vec<&'a RawValue>> {
-    let detail = match raw
-        .map(|raw| serde_json::Deserializer::from_str(raw.get()).deserialize_seq(Elements { max }))
-    {
+    let detail = match raw.map(|raw| {
+        serde_json::Deserializer::from_str(raw.get()).deserialize_seq(ElementsVisitor { max })
+    }) {
         Some(Ok((elements, count))) if count <= max => return Some(elements),
         Some(Ok((_, count))) => too_long(count),
         Some(Err(_)) => "it must be an array".into(),
         None => "the member is missing".into(),
     };
-    faults.push(pointer("", name), detail);
+    errors.push(pointer("", name), detail);
     None
 }
 
 /// Keeps `max` elements at most, and counts all.
-struct Elements {
+struct ElementsVisitor {
     max: usize,
 }
 
-impl<'de> Visitor<'de> for Elements {
+impl<'de> Visitor<'de> for ElementsVisitor {
     type Value = (Vec<&'de RawValue>, usize);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -176,18 +176,21 @@ impl<'de> Visitor<'de> for Elements {
 }
 
 /// A member of a type; where it is of another, a fault that says what it must be.
-pub(crate) fn member<'a, T: Deserialize<'a>>(
+pub(crate) fn field<'a, T: Deserialize<'a>>(
     raw: &'a RawValue,
     at: impl FnOnce() -> String,
-    must: &str,
-    faults: &mut Faults,
+    expected: &str,
+    errors: &mut ValidationErrors,
 ) -> Option<T> {
     match serde_json::from_str(raw.get()) {
         Ok(value) => Some(value),
         Err(error) => {
-            let detail =
-                if is_syntax(&error) { json_fault(&error) } else { format!("it must be {must}") };
-            faults.push(at(), detail);
+            let detail = if is_syntax_error(&error) {
+                json_fault(&error)
+            } else {
+                format!("it must be {expected}")
+            };
+            errors.push(at(), detail);
             None
         }
     }

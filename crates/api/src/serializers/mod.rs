@@ -3,7 +3,6 @@
 pub(crate) mod batch_items;
 pub(crate) mod entry;
 pub(crate) mod examples;
-pub(crate) mod given_ttl;
 pub(crate) mod grants;
 pub(crate) mod json;
 pub(crate) mod parameters;
@@ -13,3 +12,4 @@ pub(crate) mod put_body;
 pub(crate) mod restore_items;
 pub(crate) mod schemas;
 pub(crate) mod time;
+pub(crate) mod ttl_input;

@@ -34,7 +34,7 @@ pub(crate) struct PutOptions {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Freshness {
+pub(crate) struct ConsistencyOption {
     /// `stale` may be served from what this node has applied.
     #[param(inline, required = false, nullable = false)]
     consistency: Option<Consistency>,
@@ -95,7 +95,7 @@ pub(crate) struct RangeOptions {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct DeletedRange {
+pub(crate) struct DeleteRangeOptions {
     /// Only keys that begin with this.
     #[param(min_length = 1, required = false, nullable = false)]
     prefix: Option<String>,
@@ -215,7 +215,7 @@ pub(crate) struct WriteHeaders {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
-pub(crate) struct AnswerHeaders {
+pub(crate) struct PreferHeader {
     /// `return=minimal` for an answer without the value.
     #[param(rename = "Prefer", required = false, nullable = false)]
     prefer: Option<String>,

@@ -3,15 +3,15 @@
 use kvstore_types::{Edit, Expiry, Ttl, Value};
 use serde_json::value::RawValue;
 
-use super::{given_ttl::GivenTtl, json};
-use crate::problem::{Faults, Kind, Problem};
+use super::{json, ttl_input::TtlInput};
+use crate::problem::{Kind, Problem, ValidationErrors};
 
 /// The members of a patch, before their rules are checked.
 #[derive(Default)]
-pub(crate) struct GivenPatch<'a> {
+pub(crate) struct PatchInput<'a> {
     pub(crate) merge: Option<&'a RawValue>,
     pub(crate) increment: Option<i64>,
-    pub(crate) ttl: Option<GivenTtl>,
+    pub(crate) ttl: Option<TtlInput>,
     pub(crate) initial_ttl: Option<u64>,
 }
 
@@ -21,20 +21,20 @@ pub(crate) struct GivenPatch<'a> {
 /// 400: it is no JSON object that can be kept.
 pub(crate) fn parse_merge(text: &str) -> Result<Edit, Problem> {
     // A patch becomes part of the value.
-    Value::json(text).map_err(|why| {
+    Value::json(text).map_err(|reason| {
         Problem::new(
             Kind::BadJson,
-            format!("The body is no JSON document that can be kept: {why}."),
+            format!("The body is no JSON document that can be kept: {reason}."),
         )
     })?;
     if !text.trim_ascii_start().starts_with('{') {
         // By the RFC it would take the value's place. A JSON Patch with the wrong media type would, too.
-        let mut faults = Faults::default();
-        faults.push(
+        let mut errors = ValidationErrors::default();
+        errors.push(
             "",
             "a merge patch must be an object; PUT puts something else in the value's place",
         );
-        return Err(Problem::with_faults(Kind::BadItems, faults));
+        return Err(Problem::with_errors(Kind::BadBody, errors));
     }
     Ok(Edit::Merge(text.to_owned()))
 }
@@ -45,57 +45,63 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, Problem> {
 /// 400 with each fault.
 pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), Problem> {
     json::check_syntax(text)?;
-    let mut faults = Faults::default();
-    let patch = json::members(text, "", &["merge", "increment", "ttl", "initial_ttl"], &mut faults)
-        .and_then(|members| {
-            if members.iter().all(Option::is_none) && faults.count() == 0 {
-                faults.push("", "it must have one of the members merge, increment and ttl");
+    let mut errors = ValidationErrors::default();
+    let patch = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], &mut errors)
+        .and_then(|fields| {
+            if fields.iter().all(Option::is_none) && errors.count() == 0 {
+                errors.push("", "it must have one of the members merge, increment and ttl");
             }
-            let given = GivenPatch::read("", members, &mut faults);
-            if faults.count() == 0 { given.check("", &mut faults) } else { None }
+            let input = PatchInput::read("", fields, &mut errors);
+            if errors.count() == 0 { input.validate("", &mut errors) } else { None }
         });
-    patch
-        .filter(|_| faults.count() == 0)
-        .ok_or_else(|| Problem::with_faults(Kind::BadItems, faults))
+    patch.filter(|_| errors.count() == 0).ok_or_else(|| Problem::with_errors(Kind::BadBody, errors))
 }
 
-impl<'a> GivenPatch<'a> {
+impl<'a> PatchInput<'a> {
     /// Reads the members one by one, noting each that has another type than it must.
-    pub(crate) fn read(at: &str, members: [Option<&'a RawValue>; 4], faults: &mut Faults) -> Self {
-        let [merge, increment, ttl, initial_ttl] = members;
+    pub(crate) fn read(
+        at: &str,
+        fields: [Option<&'a RawValue>; 4],
+        errors: &mut ValidationErrors,
+    ) -> Self {
+        let [merge, increment, ttl, initial_ttl] = fields;
         Self {
             merge,
             increment: increment.and_then(|raw| {
-                json::member(
+                json::field(
                     raw,
                     || json::pointer(at, "increment"),
                     "a whole number of 64 bits",
-                    faults,
+                    errors,
                 )
             }),
-            ttl: ttl.and_then(|raw| GivenTtl::read(raw, at, faults)),
+            ttl: ttl.and_then(|raw| TtlInput::read(raw, at, errors)),
             initial_ttl: initial_ttl.and_then(|raw| {
-                json::member(
+                json::field(
                     raw,
                     || json::pointer(at, "initial_ttl"),
                     "a whole number of seconds",
-                    faults,
+                    errors,
                 )
             }),
         }
     }
 
     /// The patch, if it breaks no rule.
-    pub(crate) fn check(self, at: &str, faults: &mut Faults) -> Option<(Edit, Expiry)> {
-        let before = faults.count();
-        let edit = self.edit().map_err(|(member, why)| {
-            faults.push(
-                if member.is_empty() { at.to_owned() } else { json::pointer(at, member) },
-                why,
+    pub(crate) fn validate(
+        self,
+        at: &str,
+        errors: &mut ValidationErrors,
+    ) -> Option<(Edit, Expiry)> {
+        let errors_before = errors.count();
+        let edit = self.edit().map_err(|(field, reason)| {
+            errors.push(
+                if field.is_empty() { at.to_owned() } else { json::pointer(at, field) },
+                reason,
             );
         });
-        let expiry = GivenTtl::of_patch(self.ttl, || at.to_owned(), faults);
-        edit.ok().filter(|_| faults.count() == before).map(|edit| (edit, expiry))
+        let expiry = TtlInput::expiry_for_patch(self.ttl, || at.to_owned(), errors);
+        edit.ok().filter(|_| errors.count() == errors_before).map(|edit| (edit, expiry))
     }
 
     /// What happens to the value, or the member that is wrong and why.
@@ -111,7 +117,7 @@ impl<'a> GivenPatch<'a> {
             (None, Some(_), Some(_)) if self.ttl.is_some() => {
                 Err(("initial_ttl", "ttl sets the expiry in any case; send one of them".into()))
             }
-            (Some(merge), None, None) => merge_of(merge).map_err(|why| ("merge", why)),
+            (Some(merge), None, None) => merge_edit(merge).map_err(|reason| ("merge", reason)),
             (None, Some(by), None) => Ok(Edit::Increment(by)),
             (None, Some(by), Some(seconds)) => {
                 let initial_ttl = Ttl::from_seconds(seconds)
@@ -123,7 +129,7 @@ impl<'a> GivenPatch<'a> {
     }
 }
 
-fn merge_of(raw: &RawValue) -> Result<Edit, String> {
+fn merge_edit(raw: &RawValue) -> Result<Edit, String> {
     let text = raw.get();
     if !text.starts_with('{') {
         return Err("it must be an object".to_owned());

@@ -3,36 +3,36 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kvstore_types::Entry;
 
-use super::entry::{Line, write_entry, write_escaped};
+use super::entry::{ArrayElement, write_entry, write_escaped};
 
 /// The line of an entry whose value is only the beginning of the stored one, or absent.
-pub(crate) fn preview_line(mut entry: Entry) -> Line {
-    let beginning = entry.value.take();
+pub(crate) fn preview_element(mut entry: Entry) -> ArrayElement {
+    let prefix = entry.value.take();
     let mut out = Vec::new();
     write_entry(&mut out, &entry);
     // The object goes on.
     out.pop();
     out.extend_from_slice(format!(",\"size\":{}", entry.header.value_len).as_bytes());
-    if let Some(beginning) = beginning {
+    if let Some(prefix) = prefix {
         out.extend_from_slice(b",\"preview\":\"");
-        if let Some(text) = text(&beginning, entry.header.value_len) {
+        if let Some(text) = text(&prefix, entry.header.value_len) {
             write_escaped(&mut out, text);
         } else {
-            out.extend_from_slice(STANDARD.encode(&beginning).as_bytes());
+            out.extend_from_slice(STANDARD.encode(&prefix).as_bytes());
             out.extend_from_slice(b"\",\"encoding\":\"base64");
         }
         out.push(b'"');
     }
     out.push(b'}');
-    Line::Json(out)
+    ArrayElement::Json(out)
 }
 
 /// The beginning of a value of `size` bytes as text, without a character that the cut divided; `None` where it is binary.
-fn text(beginning: &[u8], size: u64) -> Option<&str> {
-    let text = match std::str::from_utf8(beginning) {
+fn text(prefix: &[u8], size: u64) -> Option<&str> {
+    let text = match std::str::from_utf8(prefix) {
         Ok(text) => text,
-        Err(error) if error.error_len().is_none() && (beginning.len() as u64) < size => {
-            std::str::from_utf8(beginning.get(..error.valid_up_to())?).ok()?
+        Err(error) if error.error_len().is_none() && (prefix.len() as u64) < size => {
+            std::str::from_utf8(prefix.get(..error.valid_up_to())?).ok()?
         }
         Err(_) => return None,
     };

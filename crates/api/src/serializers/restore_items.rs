@@ -9,10 +9,10 @@ use serde_json::value::RawValue;
 
 use super::{
     json::{self, Text},
-    put_body::{GivenValue, value_of},
+    put_body::{ValueInput, validate_value},
     time::parse_time,
 };
-use crate::problem::{Faults, Kind, Problem};
+use crate::problem::{Kind, Problem, ValidationErrors};
 
 /// Parses the body of a restore.
 ///
@@ -21,18 +21,17 @@ use crate::problem::{Faults, Kind, Problem};
 pub(crate) fn parse_restore(body: &[u8]) -> Result<RestoreBatch, Problem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
-    let mut faults = Faults::default();
-    let batch = batch(text, &mut faults);
-    batch
-        .filter(|_| faults.count() == 0)
-        .ok_or_else(|| Problem::with_faults(Kind::BadItems, faults))
+    let mut errors = ValidationErrors::default();
+    let batch = batch(text, &mut errors);
+    batch.filter(|_| errors.count() == 0).ok_or_else(|| Problem::with_errors(Kind::BadBody, errors))
 }
 
-fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
-    let [expected, items] = json::members(text, "", &["if_applied_revision", "items"], faults)?;
-    let expected: Option<u64> = required(expected, "", "if_applied_revision", "a revision", faults);
+fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {
+    let [expected, items] = json::fields(text, "", &["if_applied_revision", "items"], errors)?;
+    let expected: Option<u64> =
+        required_field(expected, "", "if_applied_revision", "a revision", errors);
     if expected.is_some_and(|revision| revision > RESTORED_NUMBER_MAX) {
-        faults.push(
+        errors.push(
             "/if_applied_revision",
             format!("a revision is a whole number up to {RESTORED_NUMBER_MAX}"),
         );
@@ -43,22 +42,22 @@ fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
         "items",
         BATCH_ITEMS_MAX,
         |items| BatchError::TooLong { items }.to_string(),
-        faults,
+        errors,
     )?;
-    let before = faults.count();
+    let errors_before = errors.count();
     let items: Vec<_> = raw
         .into_iter()
         .enumerate()
-        .filter_map(|(index, raw)| item(raw, &format!("/items/{index}"), faults))
+        .filter_map(|(index, raw)| parse_item(raw, &format!("/items/{index}"), errors))
         .collect();
-    if faults.count() > before {
+    if errors.count() > errors_before {
         return None;
     }
     match RestoreBatch::new(Revision(expected?), items) {
         Ok(batch) => Some(batch),
         Err(BatchError::DuplicateKeys(duplicates)) => {
             for (at, first) in duplicates {
-                faults.push(
+                errors.push(
                     format!("/items/{at}/key"),
                     format!("the key occurs twice: here and at /items/{first}"),
                 );
@@ -66,14 +65,14 @@ fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
             None
         }
         Err(error) => {
-            faults.push("/items", error.to_string());
+            errors.push("/items", error.to_string());
             None
         }
     }
 }
 
-fn item(raw: &RawValue, at: &str, faults: &mut Faults) -> Option<RestoreItem> {
-    let before = faults.count();
+fn parse_item(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option<RestoreItem> {
+    let errors_before = errors.count();
     let WireEntry {
         key,
         value,
@@ -84,32 +83,34 @@ fn item(raw: &RawValue, at: &str, faults: &mut Faults) -> Option<RestoreItem> {
         created_at,
         updated_at,
         expires_at,
-    } = WireEntry::from_texts(json::members(raw.get(), at, &WireEntry::NAMES, faults)?);
-    let key = required(key, at, "key", "a string", faults);
+    } = WireEntry::from_texts(json::fields(raw.get(), at, &WireEntry::NAMES, errors)?);
+    let key = required_field(key, at, "key", "a string", errors);
     let key = key.and_then(|Text(key)| {
         Key::new(&key)
-            .map_err(|error| faults.push(json::pointer(at, "key"), error.to_string()))
+            .map_err(|error| errors.push(json::pointer(at, "key"), error.to_string()))
             .ok()
     });
-    let value = required(value, at, "value", "JSON", faults);
-    let faults_of_key = faults.count();
-    let given = GivenValue::read(at, [value, encoding, content_type, None], faults);
-    let value = given.value.filter(|_| faults.count() == faults_of_key);
-    let value = value_of(
+    let value = required_field(value, at, "value", "JSON", errors);
+    let errors_before_value = errors.count();
+    let input = ValueInput::read(at, [value, encoding, content_type, None], errors);
+    let value = input.value.filter(|_| errors.count() == errors_before_value);
+    let value = validate_value(
         value,
-        given.encoding.as_deref(),
-        given.content_type.as_deref(),
+        input.encoding.as_deref(),
+        input.content_type.as_deref(),
         || at.to_owned(),
-        faults,
+        errors,
     );
-    let version = required(version, at, "version", "a whole number", faults);
-    let revision = required(revision, at, "revision", "a whole number", faults).map(Revision);
-    let (created_at, updated_at) =
-        (time(created_at, at, "created_at", faults), time(updated_at, at, "updated_at", faults));
+    let version = required_field(version, at, "version", "a whole number", errors);
+    let revision = required_field(revision, at, "revision", "a whole number", errors).map(Revision);
+    let (created_at, updated_at) = (
+        timestamp_field(created_at, at, "created_at", errors),
+        timestamp_field(updated_at, at, "updated_at", errors),
+    );
     let expires_at = expires_at
         .filter(|raw| raw.get() != "null")
-        .and_then(|raw| time(Some(raw), at, "expires_at", faults));
-    (faults.count() == before).then_some(())?;
+        .and_then(|raw| timestamp_field(Some(raw), at, "expires_at", errors));
+    (errors.count() == errors_before).then_some(())?;
     let header = Header {
         version: version?,
         revision: revision?,
@@ -118,29 +119,34 @@ fn item(raw: &RawValue, at: &str, faults: &mut Faults) -> Option<RestoreItem> {
         expires_at,
         value_len: 0,
     };
-    RestoreItem::new(key?, header, value?).map_err(|error| faults.push(at, error.to_string())).ok()
+    RestoreItem::new(key?, header, value?).map_err(|error| errors.push(at, error.to_string())).ok()
 }
 
-fn time(raw: Option<&RawValue>, at: &str, name: &str, faults: &mut Faults) -> Option<Timestamp> {
-    let Text(text) = required(raw, at, name, "a string", faults)?;
+fn timestamp_field(
+    raw: Option<&RawValue>,
+    at: &str,
+    name: &str,
+    errors: &mut ValidationErrors,
+) -> Option<Timestamp> {
+    let Text(text) = required_field(raw, at, name, "a string", errors)?;
     let parsed = parse_time(&text);
     if parsed.is_none() {
-        faults.push(json::pointer(at, name), "it must be a time like 2026-11-22T21:00:00.000000Z");
+        errors.push(json::pointer(at, name), "it must be a time like 2026-11-22T21:00:00.000000Z");
     }
     parsed
 }
 
-fn required<'a, T: Deserialize<'a>>(
+fn required_field<'a, T: Deserialize<'a>>(
     raw: Option<&'a RawValue>,
     at: &str,
     name: &str,
-    must: &str,
-    faults: &mut Faults,
+    expected_type: &str,
+    errors: &mut ValidationErrors,
 ) -> Option<T> {
     match raw {
-        Some(raw) => json::member(raw, || json::pointer(at, name), must, faults),
+        Some(raw) => json::field(raw, || json::pointer(at, name), expected_type, errors),
         None => {
-            faults.push(json::pointer(at, name), "the member is missing");
+            errors.push(json::pointer(at, name), "the member is missing");
             None
         }
     }

@@ -1,5 +1,6 @@
-//! The shapes that the OpenAPI document shows. They describe; what comes in is parsed by `put_body.rs`, `patch_body.rs` and `batch_items.rs`, what goes
-//! out is written by `entry.rs`. `openapi/entry_members.rs` adds the metadata to each shape that shows an entry.
+//! The shapes that the OpenAPI document shows. They describe; what comes in is parsed by
+//! `put_body.rs`, `patch_body.rs` and `batch_items.rs`, what goes out is written by `entry.rs`.
+//! `openapi/entry_fields.rs` adds the metadata to each shape that shows an entry.
 
 #![expect(dead_code, reason = "read by the macros that build the document")]
 

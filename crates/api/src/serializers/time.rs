@@ -6,34 +6,34 @@ use kvstore_types::Timestamp;
 
 /// A time that jiff can hold; store time reaches its ends only by a broken clock, which must not break answers.
 fn instant(time: Timestamp) -> jiff::Timestamp {
-    let edge = if time < Timestamp::ZERO { jiff::Timestamp::MIN } else { jiff::Timestamp::MAX };
-    jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or(edge)
+    let bound = if time < Timestamp::ZERO { jiff::Timestamp::MIN } else { jiff::Timestamp::MAX };
+    jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or(bound)
 }
 
 /// Appends `2026-11-22T21:00:00.000000Z`.
 pub(crate) fn write_time(out: &mut Vec<u8>, time: Timestamp) {
     let at = Offset::UTC.to_datetime(instant(time));
-    digits(out, at.year().unsigned_abs().into(), 4);
+    write_digits(out, at.year().unsigned_abs().into(), 4);
     out.push(b'-');
-    digits(out, at.month().unsigned_abs().into(), 2);
+    write_digits(out, at.month().unsigned_abs().into(), 2);
     out.push(b'-');
-    digits(out, at.day().unsigned_abs().into(), 2);
+    write_digits(out, at.day().unsigned_abs().into(), 2);
     out.push(b'T');
-    digits(out, at.hour().unsigned_abs().into(), 2);
+    write_digits(out, at.hour().unsigned_abs().into(), 2);
     out.push(b':');
-    digits(out, at.minute().unsigned_abs().into(), 2);
+    write_digits(out, at.minute().unsigned_abs().into(), 2);
     out.push(b':');
-    digits(out, at.second().unsigned_abs().into(), 2);
+    write_digits(out, at.second().unsigned_abs().into(), 2);
     out.push(b'.');
-    digits(out, at.subsec_nanosecond().unsigned_abs() / 1_000, 6);
+    write_digits(out, at.subsec_nanosecond().unsigned_abs() / 1_000, 6);
     out.push(b'Z');
 }
 
-fn digits(out: &mut Vec<u8>, mut number: u32, width: usize) {
+fn write_digits(out: &mut Vec<u8>, mut number: u32, width: usize) {
     let start = out.len();
     out.resize(start + width, b'0');
-    for place in out.iter_mut().skip(start).rev() {
-        *place = b'0' + (number % 10) as u8;
+    for digit in out.iter_mut().skip(start).rev() {
+        *digit = b'0' + (number % 10) as u8;
         number /= 10;
     }
 }
@@ -58,10 +58,11 @@ pub(crate) fn http_date_now() -> String {
 
 /// Reads an HTTP date in each of its three forms (RFC 9110, 5.6.7).
 pub(crate) fn parse_http_date(text: &str) -> Option<Timestamp> {
-    let forms = ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let date = forms
+    let formats =
+        ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
+    let date = formats
         .iter()
-        .find_map(|form| jiff::fmt::strtime::parse(form, text).ok()?.to_datetime().ok())?;
+        .find_map(|format| jiff::fmt::strtime::parse(format, text).ok()?.to_datetime().ok())?;
     Some(Timestamp::from_micros(Offset::UTC.to_timestamp(date).ok()?.as_microsecond()))
 }
 
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn six_decimals_always() {
+    fn timestamps_have_six_decimal_places() {
         let mut out = Vec::new();
         write_time(&mut out, Timestamp::from_micros(1_795_381_200_000_007));
         assert_eq!(String::from_utf8(out).unwrap(), "2026-11-22T21:00:00.000007Z");
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn http_dates_are_read_in_all_forms() {
+    fn all_http_date_formats_are_parsed() {
         for text in [
             "Sun, 06 Nov 1994 08:49:37 GMT",
             "Sunday, 06-Nov-94 08:49:37 GMT",
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_read_as_it_is_written() {
+    fn timestamps_are_parsed_with_microsecond_precision() {
         assert_eq!(
             parse_time("2026-11-22T21:00:00.000007Z"),
             Some(Timestamp::from_micros(1_795_381_200_000_007))
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_time_are_written() {
+    fn extreme_timestamps_are_formatted() {
         for micros in [i64::MIN, i64::MAX] {
             let mut out = Vec::new();
             write_time(&mut out, Timestamp::from_micros(micros));

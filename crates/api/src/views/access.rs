@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::tokens::{answer, time};
+use super::tokens::{format_timestamp, json_response};
 use crate::{
     problem::Problem, request::query::Query, response::Response, serializers::grants::Grant,
     state::Api,
@@ -50,8 +50,8 @@ pub(crate) async fn read_access(api: &Api<'_>, request: Request) -> Result<Respo
         name: caller.name().to_owned(),
         token_required: api.needs_token,
         grants: caller.grants().iter().map(Grant::from).collect(),
-        expires_at: caller.expires_at().map(time),
+        expires_at: caller.expires_at().map(format_timestamp),
         requests_per_second: caller.requests_per_second().map(NonZeroU32::get),
     };
-    Ok(answer(StatusCode::OK, &access))
+    Ok(json_response(StatusCode::OK, &access))
 }

@@ -7,12 +7,12 @@ use crate::{
     limits::{BACKUP_RATE_MB_DEFAULT, BACKUP_RATE_MB_MAX},
     problem::Problem,
     request::{
-        body::NoLength,
-        query::{Query, bad},
+        body::UnknownLengthBody,
+        query::{Query, bad_query},
     },
     response::{
         Response,
-        backup_archive::{self, Rate},
+        backup_archive::{self, TransferRate},
         headers,
     },
     serializers::{parameters, schemas},
@@ -39,12 +39,15 @@ use crate::{
 )]
 pub(crate) async fn backup(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let query = Query::parse(request.uri().query(), &["rate_mb"])?;
-    let rate = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), rate_mb)?;
+    let rate = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), parse_rate_mb)?;
     let body = if request.method() == Method::HEAD {
         // A probe must not cost a copy of the store. So whether one can be made is said by GET alone.
-        Body::new(NoLength)
+        Body::new(UnknownLengthBody)
     } else {
-        backup_archive::body(api.service.backup().await?, Rate { bytes_per_second: rate << 20 })
+        backup_archive::body(
+            api.service.backup().await?,
+            TransferRate { bytes_per_second: rate << 20 },
+        )
     };
     let mut response = headers::kv(StatusCode::OK, body);
     let headers = response.headers_mut();
@@ -58,7 +61,7 @@ pub(crate) async fn backup(api: &Api<'_>, request: Request) -> Result<Response, 
     Ok(response)
 }
 
-fn rate_mb(text: &str) -> Result<u64, Problem> {
+fn parse_rate_mb(text: &str) -> Result<u64, Problem> {
     let rate = text.parse().ok().filter(|rate| *rate <= BACKUP_RATE_MB_MAX);
-    rate.ok_or_else(|| bad(format!("rate_mb is a whole number of MiB per second, up to {BACKUP_RATE_MB_MAX}; 0 stands for no limit.")))
+    rate.ok_or_else(|| bad_query(format!("rate_mb is a whole number of MiB per second, up to {BACKUP_RATE_MB_MAX}; 0 stands for no limit.")))
 }

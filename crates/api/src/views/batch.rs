@@ -2,13 +2,13 @@
 
 use axum::{body::Body, extract::Request};
 use http::StatusCode;
-use kvstore_service::{BatchAnswer, BatchItem};
+use kvstore_service::{BatchItemOutcome, BatchOutcome};
 use kvstore_types::{FailedCondition, Key, UnfitItem};
 
 use crate::{
-    problem::{Faults, Kind, Problem},
+    problem::{Kind, Problem, ValidationErrors},
     request::{
-        body::{self, Limit},
+        body::{self, BodyLimit},
         conditions,
         headers::{expect_json, idempotency_key, prefers_minimal},
         query::Query,
@@ -16,7 +16,7 @@ use crate::{
     response::{Response, headers},
     serializers::{
         batch_items::parse_batch,
-        entry::{Line, lines_body, write_escaped},
+        entry::{ArrayElement, array_body, write_escaped},
         examples, parameters, schemas,
     },
     state::Api,
@@ -60,26 +60,27 @@ use crate::{
 pub(crate) async fn batch(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
-    conditions::none_on_batch(&parts.headers)?;
+    conditions::reject_on_batch(&parts.headers)?;
     expect_json(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
-    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let batch =
         parse_batch(&received.bytes, idempotency_key, api.service.limits().value_bytes_max)?;
-    let reservation = received.parsed(api, batch.items().len(), batch.weight()).await?;
+    let reservation =
+        received.into_batch_reservation(api, batch.items().len(), batch.weight()).await?;
     match api.service.batch(batch).await? {
-        BatchAnswer::Done { revision, items, replayed } => {
+        BatchOutcome::Committed { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
-            let expires = items.iter().any(|item| matches!(item, BatchItem::Stored(entry) if entry.header.expires_at.is_some()));
+            let expires = items.iter().any(|item| matches!(item, BatchItemOutcome::Stored(entry) if entry.header.expires_at.is_some()));
             let body = if minimal {
                 let revision =
                     revision.map_or(String::new(), |revision| format!(",\"revision\":{revision}"));
                 Body::from(format!("{{\"count\":{}{revision}}}", items.len()))
             } else {
-                lines_body(
+                array_body(
                     b"[".to_vec(),
-                    items.into_iter().map(line).collect(),
+                    items.into_iter().map(result_element).collect(),
                     b"]".to_vec(),
                     reservation,
                 )
@@ -93,29 +94,31 @@ pub(crate) async fn batch(api: &Api<'_>, request: Request) -> Result<Response, P
             headers::minimal(headers, minimal);
             Ok(response)
         }
-        BatchAnswer::ConditionFailed(failed) => Err(conditions_failed(&failed)),
-        BatchAnswer::Unfit(unfit) => Err(patches_unfit(&unfit)),
+        BatchOutcome::ConditionFailed(failed) => Err(conditions_failed(&failed)),
+        BatchOutcome::PatchConflict(conflicts) => Err(patch_conflicts(&conflicts)),
     }
 }
 
-fn line(item: BatchItem) -> Line {
-    let about = |key: &Key, what: &str| {
+fn result_element(item: BatchItemOutcome) -> ArrayElement {
+    let key_result = |key: &Key, field: &str| {
         let mut out = b"{\"key\":\"".to_vec();
         write_escaped(&mut out, key.as_str());
         out.extend_from_slice(b"\",");
-        out.extend_from_slice(what.as_bytes());
+        out.extend_from_slice(field.as_bytes());
         out.push(b'}');
-        Line::Json(out)
+        ArrayElement::Json(out)
     };
     match item {
-        BatchItem::Stored(entry) => Line::Entry(entry),
-        BatchItem::Deleted { key, was_there } => about(&key, &format!("\"deleted\":{was_there}")),
-        BatchItem::Checked(key) => about(&key, "\"checked\":true"),
+        BatchItemOutcome::Stored(entry) => ArrayElement::Entry(entry),
+        BatchItemOutcome::Deleted { key, existed: was_there } => {
+            key_result(&key, &format!("\"deleted\":{was_there}"))
+        }
+        BatchItemOutcome::Checked(key) => key_result(&key, "\"checked\":true"),
     }
 }
 
 fn conditions_failed(failed: &[FailedCondition]) -> Problem {
-    let mut faults = Faults::default();
+    let mut errors = ValidationErrors::default();
     for FailedCondition { index, current } in failed {
         let detail = match current {
             Some(header) => {
@@ -123,15 +126,15 @@ fn conditions_failed(failed: &[FailedCondition]) -> Problem {
             }
             None => "the condition did not hold: the key does not exist".to_owned(),
         };
-        faults.push(format!("/items/{index}"), detail);
+        errors.push(format!("/items/{index}"), detail);
     }
-    Problem::with_faults(Kind::PreconditionFailed, faults)
+    Problem::with_errors(Kind::PreconditionFailed, errors)
 }
 
-fn patches_unfit(unfit: &[UnfitItem]) -> Problem {
-    let mut faults = Faults::default();
-    for UnfitItem { index, reason } in unfit {
-        faults.push(format!("/items/{index}"), format!("the patch does not fit: {reason}"));
+fn patch_conflicts(conflicts: &[UnfitItem]) -> Problem {
+    let mut errors = ValidationErrors::default();
+    for UnfitItem { index, reason } in conflicts {
+        errors.push(format!("/items/{index}"), format!("the patch does not fit: {reason}"));
     }
-    Problem::with_faults(Kind::Unfit, faults)
+    Problem::with_errors(Kind::PatchConflict, errors)
 }

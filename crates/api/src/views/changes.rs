@@ -6,21 +6,21 @@ use axum::{body::Body, extract::Request};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use kvstore_service::{ChangesPage, ChangesQuery, Listener};
+use kvstore_service::{ChangesPage, ChangesQuery, Watcher};
 use kvstore_types::{ChangeEvent, ChangesCursor, Key, Projection, Revision};
 
 use super::read_range::limit;
 use crate::{
-    limits::{CHANGES_DEFAULT, CHANGES_WAIT_SECONDS_MAX, EVENTS_QUIET_SECONDS_MAX},
-    marks::Endless,
+    extensions::EndlessStream,
+    limits::{CHANGES_DEFAULT, CHANGES_WAIT_SECONDS_MAX, EVENTS_IDLE_SECONDS_MAX},
     problem::Problem,
     request::{
         accept,
-        query::{Query, bad},
+        query::{Query, bad_query},
     },
     response::{Response, headers},
     serializers::{
-        entry::{Line, lines_body, write_escaped},
+        entry::{ArrayElement, array_body, write_escaped},
         examples, parameters, schemas,
     },
     state::Api,
@@ -65,14 +65,14 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
         request.uri().query(),
         &["cursor", "initial", "prefix", "limit", "wait", "keys_only"],
     )?;
-    let streams = accept::prefers(request.headers(), "text", "event-stream");
-    let resumed = if streams { last_event_id(request.headers()) } else { None };
-    let after = resumed.or(query.non_empty("cursor")).map(cursor).transpose()?;
+    let is_stream = accept::prefers(request.headers(), "text", "event-stream");
+    let resumed = if is_stream { last_event_id(request.headers()) } else { None };
+    let after = resumed.or(query.non_empty("cursor")).map(parse_cursor).transpose()?;
     let wait = query.get("wait").map_or(Ok(Duration::ZERO), wait)?;
     // HEAD is for probes, which get no change.
     let wait = if request.method() == Method::HEAD { Duration::ZERO } else { wait };
     let from_beginning = query.flag("initial")?;
-    let has_place = after.is_some() || from_beginning;
+    let has_start = after.is_some() || from_beginning;
     let query = ChangesQuery {
         after,
         from_beginning,
@@ -80,15 +80,15 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
         limit: query.get("limit").map_or(Ok(CHANGES_DEFAULT), limit)?,
         projection: if query.flag("keys_only")? { Projection::Header } else { Projection::Full },
     };
-    let mut listener = api.service.listen(query, streams || !wait.is_zero())?;
-    if streams {
+    let mut watcher = api.service.watch(query, is_stream || !wait.is_zero())?;
+    if is_stream {
         // Whether the cursor can be served is said by the status.
-        let first = match listener.next(Duration::ZERO).await {
+        let first = match watcher.next(Duration::ZERO).await {
             Err(error) if error.is_retryable() => None,
             first => first?,
         };
-        let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(listener, first)));
-        response.extensions_mut().insert(Endless);
+        let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(watcher, first)));
+        response.extensions_mut().insert(EndlessStream);
         // A proxy that compresses would hold events back until its buffer is full.
         response
             .headers_mut()
@@ -100,18 +100,23 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         return Ok(response);
     }
-    let page = if has_place { listener.next(wait).await? } else { None };
-    let page = page.unwrap_or_else(|| ChangesPage::nothing(listener.place().clone()));
+    let page = if has_start { watcher.next(wait).await? } else { None };
+    let page = page.unwrap_or_else(|| ChangesPage::empty(watcher.cursor().clone()));
     let end = end(&page);
-    let body = lines_body(b"{\"changes\":[".to_vec(), lines(page.events), end, page.reservations);
+    let body = array_body(
+        b"{\"changes\":[".to_vec(),
+        change_elements(page.events),
+        end,
+        page.reservations,
+    );
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
     Ok(response)
 }
 
-fn cursor(text: &str) -> Result<ChangesCursor, Problem> {
+fn parse_cursor(text: &str) -> Result<ChangesCursor, Problem> {
     text.parse().map_err(|_| {
-        bad("cursor is not one of a change feed; send `next_cursor` as it came, or leave it out to begin with now.".to_owned())
+        bad_query("cursor is not one of a change feed; send `next_cursor` as it came, or leave it out to begin with now.".to_owned())
     })
 }
 
@@ -122,20 +127,24 @@ fn last_event_id(headers: &HeaderMap) -> Option<&str> {
 fn wait(text: &str) -> Result<Duration, Problem> {
     let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
     seconds.map(Duration::from_secs).ok_or_else(|| {
-        bad(format!("wait is a whole number of seconds, up to {CHANGES_WAIT_SECONDS_MAX}."))
+        bad_query(format!("wait is a whole number of seconds, up to {CHANGES_WAIT_SECONDS_MAX}."))
     })
 }
 
-fn lines(events: Vec<ChangeEvent>) -> Vec<Line> {
-    let lines = events.into_iter().map(|event| match event {
-        ChangeEvent::Put(entry) => Line::Put(entry),
-        ChangeEvent::Deleted { key, revision } => Line::Json(gone("delete", &key, revision)),
-        ChangeEvent::Expired { key, revision } => Line::Json(gone("expire", &key, revision)),
+fn change_elements(events: Vec<ChangeEvent>) -> Vec<ArrayElement> {
+    let change_elements = events.into_iter().map(|event| match event {
+        ChangeEvent::Put(entry) => ArrayElement::Put(entry),
+        ChangeEvent::Deleted { key, revision } => {
+            ArrayElement::Json(removal_json("delete", &key, revision))
+        }
+        ChangeEvent::Expired { key, revision } => {
+            ArrayElement::Json(removal_json("expire", &key, revision))
+        }
     });
-    lines.collect()
+    change_elements.collect()
 }
 
-fn gone(kind: &str, key: &Key, revision: Revision) -> Vec<u8> {
+fn removal_json(kind: &str, key: &Key, revision: Revision) -> Vec<u8> {
     let mut out = format!("{{\"type\":\"{kind}\",\"key\":\"").into_bytes();
     write_escaped(&mut out, key.as_str());
     out.extend_from_slice(format!("\",\"revision\":{revision}}}").as_bytes());
@@ -152,23 +161,23 @@ fn end(page: &ChangesPage) -> Vec<u8> {
 /// Server-sent events, until the server stops or the changes can't be read. Where nothing matches for a while, an event without data moves
 /// the client's cursor on, and keeps the connection.
 fn events(
-    listener: Listener,
+    watcher: Watcher,
     first: Option<ChangesPage>,
 ) -> impl Stream<Item = Result<Bytes, axum::Error>> {
-    let pages = stream::unfold((listener, first), |(mut listener, ready)| async move {
+    let pages = stream::unfold((watcher, first), |(mut watcher, ready)| async move {
         let page = match ready {
             Some(page) => page,
-            None => next_page(&mut listener).await?,
+            None => next_page(&mut watcher).await?,
         };
-        Some((event(page), (listener, None)))
+        Some((event(page), (watcher, None)))
     });
     pages.flatten()
 }
 
 /// Without memory for a page there is none yet: browsers don't come back after a 503.
-async fn next_page(listener: &mut Listener) -> Option<ChangesPage> {
-    match listener.next(Duration::from_secs(EVENTS_QUIET_SECONDS_MAX)).await {
-        Err(error) if error.is_retryable() => Some(ChangesPage::nothing(listener.place().clone())),
+async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
+    match watcher.next(Duration::from_secs(EVENTS_IDLE_SECONDS_MAX)).await {
+        Err(error) if error.is_retryable() => Some(ChangesPage::empty(watcher.cursor().clone())),
         page => {
             page.inspect_err(|error| tracing::warn!(%error, "a stream of changes ended")).ok()?
         }
@@ -180,22 +189,23 @@ const LINE_END: char = '\0';
 
 fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum::Error>> {
     let id = format!("id: {}{LINE_END}", page.next);
-    let body = if page.has_news {
+    let body = if page.has_updates {
         let end = [end(&page), vec![LINE_END as u8; 2]].concat();
-        lines_body(
+        array_body(
             format!("{id}data: {{\"changes\":[").into_bytes(),
-            lines(page.events),
+            change_elements(page.events),
             end,
             page.reservations,
         )
     } else {
         Body::from(format!("{id}{LINE_END}"))
     };
-    body.into_data_stream().map(|piece| piece.map(|piece| piece.iter().map(on_one_line).collect()))
+    body.into_data_stream()
+        .map(|chunk| chunk.map(|chunk| chunk.iter().map(translate_line_break).collect()))
 }
 
 /// A line end in a JSON document stands between tokens, and would end the event's data.
-const fn on_one_line(byte: &u8) -> u8 {
+const fn translate_line_break(byte: &u8) -> u8 {
     match *byte {
         b'\n' | b'\r' => b' ',
         byte if byte == LINE_END as u8 => b'\n',

@@ -3,10 +3,10 @@
 use axum::{body::Body, extract::Request};
 use http::{HeaderMap, StatusCode};
 
-use super::read_range::{cursor_member, key_of, range_of};
+use super::read_range::{key_parameter, key_range, write_cursor_fields};
 use crate::{
     problem::{Kind, Problem},
-    request::query::{Query, bad},
+    request::query::{Query, bad_query},
     response::{Response, headers},
     serializers::{parameters, schemas},
     state::Api,
@@ -20,7 +20,7 @@ use crate::{
     delete,
     path = "/kv-store/v1/kv/",
     tag = "values",
-    params(parameters::DeletedRange),
+    params(parameters::DeleteRangeOptions),
     responses(
         (status = 200, description = "How many keys were deleted", body = schemas::DeletedKeys, examples(
             ("deleted" = (summary = "All of them", value = json!({ "deleted": 3, "has_more": false }))),
@@ -28,26 +28,27 @@ use crate::{
     ),
 )]
 pub(crate) async fn delete_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    refuse_conditions(request.headers())?;
+    reject_conditions(request.headers())?;
     let query = Query::parse(request.uri().query(), &["prefix", "start", "end", "cursor"])?;
     // A variable that is not set must not delete everything.
     if let Some(name) =
         ["prefix", "start", "end", "cursor"].into_iter().find(|name| query.get(name) == Some(""))
     {
-        return Err(bad(format!("{name} is empty; leave it out, or say what it is to be.")));
+        return Err(bad_query(format!("{name} is empty; leave it out, or say what it is to be.")));
     }
     if ["prefix", "start", "end"].into_iter().all(|name| query.get(name).is_none()) {
-        return Err(bad(
-            "Say which keys to delete, with prefix, start or end; or one with key.".to_owned()
+        return Err(bad_query(
+            "Say which keys to delete, with prefix, start or end; or one with key.".to_owned(),
         ));
     }
-    let done = api.service.delete_range(range_of(&query)?, key_of(&query, "cursor")?).await?;
-    let mut out = format!("{{\"deleted\":{}", done.deleted).into_bytes();
-    cursor_member(&mut out, done.next.as_ref());
+    let result =
+        api.service.delete_range(key_range(&query)?, key_parameter(&query, "cursor")?).await?;
+    let mut out = format!("{{\"deleted\":{}", result.deleted).into_bytes();
+    write_cursor_fields(&mut out, result.next.as_ref());
     Ok(headers::kv_json(StatusCode::OK, Body::from(out)))
 }
 
-fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
+fn reject_conditions(headers: &HeaderMap) -> Result<(), Problem> {
     match headers
         .keys()
         .map(http::HeaderName::as_str)

@@ -2,11 +2,11 @@
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderValue, StatusCode};
-use kvstore_service::{DeleteAnswer, DeleteValue};
+use kvstore_service::{DeleteOutcome, DeleteValue};
 use kvstore_types::Key;
 
 use super::{
-    put_value::{condition_failed, named},
+    put_value::{condition_failed, with_key_header},
     read_value::not_found,
 };
 use crate::{
@@ -29,26 +29,26 @@ use crate::{
 )]
 pub(crate) async fn delete_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let (key, _) = key::key_and_query(request.uri(), &[])?;
-    named(delete(api, &key, request.headers()).await, &key)
+    with_key_header(delete(api, &key, request.headers()).await, &key)
 }
 
 async fn delete(api: &Api<'_>, key: &Key, headers: &HeaderMap) -> Result<Response, Problem> {
-    let condition = conditions::of_write(headers)?;
+    let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
     match api
         .service
         .delete_value(DeleteValue { key: key.clone(), condition, idempotency_key })
         .await?
     {
-        DeleteAnswer::Deleted { replayed } => {
+        DeleteOutcome::Deleted { replayed } => {
             let mut response = headers::kv(StatusCode::NO_CONTENT, Body::empty());
             headers::replayed(response.headers_mut(), replayed);
             Ok(response)
         }
-        DeleteAnswer::Absent { replayed: false } => Err(not_found()),
-        DeleteAnswer::Absent { replayed: true } => {
+        DeleteOutcome::NotFound { replayed: false } => Err(not_found()),
+        DeleteOutcome::NotFound { replayed: true } => {
             Err(not_found().header(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true")))
         }
-        DeleteAnswer::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
+        DeleteOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }

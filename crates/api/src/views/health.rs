@@ -68,20 +68,20 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn of(health: &kvstore_service::Health, own_url: &str) -> Self {
+    fn new(health: &kvstore_service::Health, node_url: &str) -> Self {
         if let Some(status) = &health.status.cluster {
             return Self::replicated(status, health);
         }
         let can_serve = health.can_serve();
-        let own = Node::new(own_url.to_owned(), can_serve, health.status.state.as_str());
+        let this_node = Node::new(node_url.to_owned(), can_serve, health.status.state.as_str());
         let others = health
             .others
             .states()
-            .map(|(url, state)| Node::new(url.to_owned(), state.serves(), state.as_str()));
-        let nodes: Vec<_> = std::iter::once(own).chain(others).collect();
+            .map(|(url, state)| Node::new(url.to_owned(), state.can_serve(), state.as_str()));
+        let nodes: Vec<_> = std::iter::once(this_node).chain(others).collect();
         let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
         let healthy = nodes.iter().filter(|node| node.healthy).count();
-        let is_alone = nodes.len() == 1;
+        let is_single_node = nodes.len() == 1;
         Self {
             replication_enabled: false,
             total_nodes: count(nodes.len()),
@@ -90,9 +90,9 @@ impl Cluster {
             required_for_quorum: 1,
             has_quorum: healthy > 0,
             can_accept_writes: health.can_accept_writes(),
-            automatic_failover_enabled: !is_alone,
-            leader: is_alone.then(|| own_url.to_owned()),
-            role: is_alone.then_some("alone"),
+            automatic_failover_enabled: !is_single_node,
+            leader: is_single_node.then(|| node_url.to_owned()),
+            role: is_single_node.then_some("alone"),
             id: None,
             term: None,
             nodes_to_spare: None,
@@ -102,11 +102,14 @@ impl Cluster {
 
     /// Nodes that replicate the data.
     fn replicated(status: &ClusterStatus, health: &kvstore_service::Health) -> Self {
-        let nodes = status.nodes.iter().enumerate().map(|(at, node)| {
-            let is_own = at == 0;
-            let state = if is_own { Some(health.status.state) } else { node.state };
-            let healthy =
-                if is_own { health.can_serve() } else { state.is_some_and(StoreState::reads) };
+        let nodes = status.nodes.iter().enumerate().map(|(index, node)| {
+            let is_this_node = index == 0;
+            let state = if is_this_node { Some(health.status.state) } else { node.state };
+            let healthy = if is_this_node {
+                health.can_serve()
+            } else {
+                state.is_some_and(StoreState::serves_reads)
+            };
             Node {
                 role: Some(node.role.as_str()),
                 lag: node.lag,
@@ -125,7 +128,7 @@ impl Cluster {
         let nodes: Vec<_> = nodes.collect();
         let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
         let healthy = nodes.iter().filter(|node| node.healthy).count();
-        let own = status.nodes.first();
+        let this_node = status.nodes.first();
         Self {
             replication_enabled: true,
             total_nodes: count(nodes.len()),
@@ -136,10 +139,10 @@ impl Cluster {
             can_accept_writes: health.can_accept_writes() && status.leader().is_some(),
             automatic_failover_enabled: true,
             leader: status.leader().map(|leader| format!("{}/kv-store/v1", leader.url)),
-            role: own.map(|own| own.role.as_str()),
-            id: own.map(|own| format!("{:016x}", own.id)),
+            role: this_node.map(|this_node| this_node.role.as_str()),
+            id: this_node.map(|this_node| format!("{:016x}", this_node.id)),
             term: Some(status.term),
-            nodes_to_spare: Some(count(status.nodes_to_spare())),
+            nodes_to_spare: Some(count(status.failure_tolerance())),
             nodes,
         }
     }
@@ -232,7 +235,7 @@ struct Backup {
 }
 
 impl Backup {
-    fn of(health: BackupHealth) -> Self {
+    fn new(health: BackupHealth) -> Self {
         Self {
             last: health.last.map(time_text),
             age_seconds: health.age.map(|age| age.as_secs()),
@@ -262,9 +265,9 @@ struct Archive {
 }
 
 impl Archive {
-    fn of(
+    fn new(
         ArchiveHealth {
-            behind,
+            lag: behind,
             restorable_since,
             last_snapshot_at,
             snapshot_requested,
@@ -319,7 +322,7 @@ pub(crate) async fn health(api: &Api<'_>, request: Request) -> Result<Response, 
     };
     let document = Health {
         status,
-        cluster: Cluster::of(&health, &api.options.node_url),
+        cluster: Cluster::new(&health, &api.options.node_url),
         storage: Storage {
             backend: health.status.backend,
             state: health.status.state.as_str(),
@@ -335,16 +338,16 @@ pub(crate) async fn health(api: &Api<'_>, request: Request) -> Result<Response, 
             state: cache.state,
             latency_ms: cache.latency.map(millis),
         }),
-        backup: health.backup.map(Backup::of),
-        archive: health.archive.map(Archive::of),
+        backup: health.backup.map(Backup::new),
+        archive: health.archive.map(Archive::new),
     };
     let bytes = serde_json::to_vec(&document).unwrap_or_default();
     Ok(headers::plain(status_code, "application/json", bytes))
 }
 
 /// Milliseconds, to the microsecond.
-fn millis(took: Duration) -> f64 {
-    (took.as_secs_f64() * 1e6).round() / 1e3
+fn millis(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
 /// What the document shows.

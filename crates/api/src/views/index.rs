@@ -19,7 +19,7 @@ use crate::{
 /// The page, with places for what differs from server to server.
 const PAGE: &str = include_str!("../../web/index.html");
 /// The places that are filled only where the server asks for a token, each with its HTML.
-const WITH_TOKEN: [(&str, &str); 7] = [
+const TOKEN_PLACEHOLDERS: [(&str, &str); 7] = [
     ("{{token}}", " -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"),
     ("{{token_line}}", "\n  -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot; \\"),
     ("{{javascript_token}}", ", { token: process.env.KVSTORE_TOKEN }"),
@@ -57,7 +57,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    fn at(api: String) -> Self {
+    fn new(api: String) -> Self {
         Self {
             name: "kvstore",
             version: env!("CARGO_PKG_VERSION"),
@@ -84,7 +84,7 @@ impl Index {
         (
             status = 200, description = "Paths", headers(("Content-Security-Policy"), ("Referrer-Policy"), ("Vary")), content(
                 (Index = "application/json", examples(
-                    ("paths" = (summary = "For programs", value = json!(Index::at("http://127.0.0.1:8000/kv-store/v1".to_owned())))),
+                    ("paths" = (summary = "For programs", value = json!(Index::new("http://127.0.0.1:8000/kv-store/v1".to_owned())))),
                 )),
                 (String = "text/html", examples(("page" = (summary = "For browsers", value = json!(examples::page("kvstore")))))),
             ),
@@ -93,7 +93,7 @@ impl Index {
 )]
 pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let mut response = if accept::prefers(request.headers(), "text", "html") {
-        static_files::confine(
+        static_files::with_security_headers(
             headers::plain(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)),
             POLICY,
         )
@@ -101,7 +101,7 @@ pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, P
         headers::plain(
             StatusCode::OK,
             "application/json",
-            serde_json::to_vec(&Index::at(api.options.node_url.clone())).unwrap_or_default(),
+            serde_json::to_vec(&Index::new(api.options.node_url.clone())).unwrap_or_default(),
         )
     };
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
@@ -115,17 +115,17 @@ fn page(api: &Api<'_>, request: &Request) -> String {
     let origin =
         host.map_or_else(|| node.to_owned(), |host| format!("{}://{host}", api.options.scheme()));
     let page = PAGE.replace("{{version}}", env!("CARGO_PKG_VERSION"));
-    let page = WITH_TOKEN.iter().fold(page, |page, (place, html)| {
-        page.replace(place, if api.needs_token { html } else { "" })
+    let page = TOKEN_PLACEHOLDERS.iter().fold(page, |page, (placeholder, html)| {
+        page.replace(placeholder, if api.needs_token { html } else { "" })
     });
-    page.replace("{{origin}}", &escaped(&origin))
+    page.replace("{{origin}}", &escape_html(&origin))
 }
 
 /// A text as HTML shows it.
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for part in text.chars() {
-        match part {
+    for character in text.chars() {
+        match character {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_in_a_host_becomes_markup() {
-        assert_eq!(escaped("a<b>&\"'"), "a&lt;b&gt;&amp;&quot;&#39;");
+    fn html_special_characters_are_escaped() {
+        assert_eq!(escape_html("a<b>&\"'"), "a&lt;b&gt;&amp;&quot;&#39;");
     }
 }

@@ -5,12 +5,12 @@ use http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::tokens::{answer, document};
+use super::tokens::{json_body, json_response};
 use crate::{
-    link::{self, FILENAME, SIGNATURE},
     operation::BASE,
-    problem::{Faults, Kind, Problem},
+    problem::{Kind, Problem, ValidationErrors},
     response::Response,
+    signed_url::{self, FILENAME, SIGNATURE},
     state::Api,
 };
 
@@ -59,38 +59,38 @@ struct Link {
     ))),
 )]
 pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let LinkBody { path, ttl, filename } = document(api, request).await?;
+    let LinkBody { path, ttl, filename } = json_body(api, request).await?;
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
-    let mut faults = Faults::default();
+    let mut errors = ValidationErrors::default();
     let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/'))
         && path.parse::<Uri>().is_ok()
         && !path.contains('#');
     let mut parameters = path.split_once('?').unwrap_or_default().1.split('&');
     if !is_path {
-        faults.push("/path", format!("it is a path below {BASE}/, percent-encoded, with its query and without a host or a fragment"));
+        errors.push("/path", format!("it is a path below {BASE}/, percent-encoded, with its query and without a host or a fragment"));
     } else if parameters
         .any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME))
     {
-        faults.push("/path", "the server adds the parameters link and filename; send a file name as the member filename");
+        errors.push("/path", "the server adds the parameters link and filename; send a file name as the member filename");
     }
     if !(1..=TTL_SECONDS_MAX).contains(&ttl) {
-        faults.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
+        errors.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
     }
     if filename.as_ref().is_some_and(|name| {
         !(1..=FILENAME_BYTES_MAX).contains(&name.len())
-            || name.contains(link::is_forbidden_in_filename)
+            || name.contains(signed_url::is_forbidden_in_filename)
     }) {
-        faults.push("/filename", format!("it has 1 to {FILENAME_BYTES_MAX} bytes, without slashes, backslashes and control characters"));
+        errors.push("/filename", format!("it has 1 to {FILENAME_BYTES_MAX} bytes, without slashes, backslashes and control characters"));
     }
-    if faults.count() > 0 {
-        return Err(Problem::with_faults(Kind::BadItems, faults));
+    if errors.count() > 0 {
+        return Err(Problem::with_errors(Kind::BadBody, errors));
     }
-    let target = link::target(&path, filename.as_deref());
+    let target = signed_url::target(&path, filename.as_deref());
     let url = match api.service.sign(&target, ttl)? {
-        Some(signature) => link::append(&target, SIGNATURE, &signature),
+        Some(signature) => signed_url::append(&target, SIGNATURE, &signature),
         // No token is needed, but only a link can have a file name.
-        None if filename.is_some() => link::append(&target, SIGNATURE, "unsigned"),
+        None if filename.is_some() => signed_url::append(&target, SIGNATURE, "unsigned"),
         None => path,
     };
-    Ok(answer(StatusCode::CREATED, &Link { url }))
+    Ok(json_response(StatusCode::CREATED, &Link { url }))
 }

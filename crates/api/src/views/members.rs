@@ -2,14 +2,14 @@
 
 use axum::extract::Request;
 use http::StatusCode;
-use kvstore_service::{MembershipChange, Right, StoreError};
+use kvstore_service::{MembershipChange, Permission, StoreError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::tokens::document;
+use super::tokens::json_body;
 use crate::{
     operation::MEMBERS,
-    problem::{Faults, Kind, Problem},
+    problem::{Kind, Problem, ValidationErrors},
     request::query::Query,
     response::{Response, headers},
     state::Api,
@@ -83,14 +83,14 @@ pub(crate) struct NewLeader {
 )]
 pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
-    api.service.check(Right::Admin)?;
+    api.service.check(Permission::Admin)?;
     let status = api.service.health().await.status;
     let cluster = status
         .cluster
         .ok_or(StoreError::NotSupported("this node is not one of a cluster"))
         .map_err(kvstore_service::ServiceError::from)?;
     let (has_leader, nodes_to_spare, problem) =
-        (cluster.leader().is_some(), cluster.nodes_to_spare(), cluster.problem());
+        (cluster.leader().is_some(), cluster.failure_tolerance(), cluster.problem());
     let members = cluster.nodes.into_iter().map(|node| ClusterMember {
         reachable: node.is_reachable(),
         problem: node.problem,
@@ -124,13 +124,15 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     responses((status = 204, description = "It is a part of the cluster")),
 )]
 pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let NewMember { url, replaces } = document(api, request).await?;
+    let NewMember { url, replaces } = json_body(api, request).await?;
     let replaces = replaces
-        .map(|id| parse_id(&id).ok_or_else(|| fault("/replaces", NO_ID.to_owned())))
+        .map(|id| {
+            parse_id(&id).ok_or_else(|| validation_problem("/replaces", INVALID_ID.to_owned()))
+        })
         .transpose()?;
     api.service
         .change_members(MembershipChange::Add {
-            url: address(&url, api.options.scheme()),
+            url: normalize_url(&url, api.options.scheme()),
             replaces,
         })
         .await?;
@@ -151,7 +153,7 @@ pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Res
     Query::parse(request.uri().query(), &[])?;
     let id = request.uri().path().strip_prefix(MEMBERS).unwrap_or_default().trim_end_matches('/');
     let id = parse_id(id).ok_or_else(|| {
-        Problem::new(Kind::MembersUnfit, format!("The path names no node: {NO_ID}."))
+        Problem::new(Kind::MembershipConflict, format!("The path names no node: {INVALID_ID}."))
     })?;
     api.service.change_members(MembershipChange::Remove { id }).await?;
     Ok(headers::no_content())
@@ -168,19 +170,19 @@ pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Res
     responses((status = 204, description = "It leads")),
 )]
 pub(crate) async fn move_lead(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let NewLeader { id } = document(api, request).await?;
-    let id = parse_id(&id).ok_or_else(|| fault("/id", NO_ID.to_owned()))?;
-    api.service.change_members(MembershipChange::Lead { id }).await?;
+    let NewLeader { id } = json_body(api, request).await?;
+    let id = parse_id(&id).ok_or_else(|| validation_problem("/id", INVALID_ID.to_owned()))?;
+    api.service.change_members(MembershipChange::TransferLeadership { id }).await?;
     Ok(headers::no_content())
 }
 
-fn fault(pointer: &str, detail: String) -> Problem {
-    let mut faults = Faults::default();
-    faults.push(pointer, detail);
-    Problem::with_faults(Kind::BadItems, faults)
+fn validation_problem(pointer: &str, detail: String) -> Problem {
+    let mut errors = ValidationErrors::default();
+    errors.push(pointer, detail);
+    Problem::with_errors(Kind::BadBody, errors)
 }
 
-const NO_ID: &str =
+const INVALID_ID: &str =
     "an id has 16 hexadecimal digits, as GET /kv-store/v1/cluster/members/ tells it";
 
 fn parse_id(text: &str) -> Option<u64> {
@@ -189,7 +191,7 @@ fn parse_id(text: &str) -> Option<u64> {
 }
 
 /// The form in which nodes know each other. Without a scheme a node is spoken to as this one is.
-fn address(url: &str, scheme: &str) -> String {
+fn normalize_url(url: &str, scheme: &str) -> String {
     let url = url.trim().trim_end_matches('/').trim_end_matches("/kv-store/v1");
     if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") }
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 use http::StatusCode;
-use kvstore_service::Right;
+use kvstore_service::Permission;
 
 use crate::{
     problem::Problem,
@@ -25,7 +25,7 @@ use crate::{
     ),
 )]
 pub(crate) async fn metrics(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
-    api.service.check(Right::Metrics)?;
+    api.service.check(Permission::Metrics)?;
     api.service.publish_load();
     Ok(headers::plain(
         StatusCode::OK,

@@ -37,7 +37,10 @@ fn page(
 ) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     if request.uri().path().ends_with('/') {
-        return Ok(static_files::confine(static_files::answer(page, request.headers())?, policy));
+        return Ok(static_files::with_security_headers(
+            static_files::asset_response(page, request.headers())?,
+            policy,
+        ));
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
@@ -167,7 +170,7 @@ pub(crate) async fn asset(_: &Api<'_>, request: Request) -> Result<Response, Pro
     let name = request.uri().path().strip_prefix(ASSETS_PATH).unwrap_or_default();
     let asset = static_files::find(name)
         .ok_or_else(|| Problem::new(Kind::UnknownPath, "The pages have no file of this name."))?;
-    static_files::answer(asset, request.headers())
+    static_files::asset_response(asset, request.headers())
 }
 
 #[cfg(test)]
@@ -175,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_lists_the_files_that_are_served() {
+    fn openapi_document_lists_the_served_files() {
         let schema = serde_json::to_value(<File as utoipa::PartialSchema>::schema()).unwrap();
         let listed: Vec<_> =
             schema["enum"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();

@@ -2,19 +2,19 @@
 
 use axum::extract::Request;
 use http::{HeaderName, HeaderValue, header};
-use kvstore_service::{PatchAnswer, PatchValue};
+use kvstore_service::{PatchOutcome, PatchValue};
 use kvstore_types::{Expiry, Key, RequestHash};
 
 use super::{
-    put_value::{condition_failed, named, stored},
+    put_value::{condition_failed, stored_response, with_key_header},
     read_value::not_found,
 };
 use crate::{
     problem::{Kind, Problem},
     request::{
-        body::{self, Limit},
+        body::{self, BodyLimit},
         conditions,
-        headers::{Media, idempotency_key, media},
+        headers::{BodyType, body_type, idempotency_key},
         key,
     },
     response::Response,
@@ -27,7 +27,7 @@ use crate::{
 };
 
 const ACCEPT_PATCH: HeaderName = HeaderName::from_static("accept-patch");
-const TAKEN: &str = "application/merge-patch+json, application/json";
+const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json";
 
 /// Change a part of a value
 ///
@@ -40,7 +40,7 @@ const TAKEN: &str = "application/merge-patch+json, application/json";
     patch,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
-    params(parameters::KeyInPath, parameters::WriteHeaders, parameters::AnswerHeaders),
+    params(parameters::KeyInPath, parameters::WriteHeaders, parameters::PreferHeader),
     request_body(content(
         (schemas::PatchBody = "application/json", examples(
             ("a_merge" = (
@@ -74,54 +74,54 @@ const TAKEN: &str = "application/merge-patch+json, application/json";
 )]
 pub(crate) async fn patch_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let (key, _) = key::key_and_query(request.uri(), &[])?;
-    named(patch(api, &key, request).await, &key)
+    with_key_header(patch(api, &key, request).await, &key)
 }
 
 async fn patch(api: &Api<'_>, key: &Key, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let headers = &parts.headers;
-    let condition = conditions::of_write(headers)?;
+    let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
-    let media = media(headers)?;
-    let is_merge = media.is("application/merge-patch+json");
-    if !is_merge && media != Media::Json {
+    let media = body_type(headers)?;
+    let is_merge = media.ends_with("application/merge-patch+json");
+    if !is_merge && media != BodyType::Json {
         let problem = Problem::new(
             Kind::MediaType,
-            format!("A patch has one of these media types: {TAKEN}."),
+            format!("A patch has one of these media types: {PATCH_MEDIA_TYPES}."),
         );
-        return Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(TAKEN)));
+        return Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(PATCH_MEDIA_TYPES)));
     }
-    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, headers, body, limit).await?;
     let text = json::text(&received.bytes)?;
     let (edit, expiry) =
         if is_merge { (parse_merge(text)?, Expiry::Keep) } else { parse_patch(text)? };
-    let idempotency = idempotency_key.map(|key_of_request| {
-        let named =
+    let idempotency = idempotency_key.map(|request_key| {
+        let header_bytes =
             |name: HeaderName| headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
-        let form = if is_merge { &b"merge"[..] } else { b"patch" };
+        let format = if is_merge { &b"merge"[..] } else { b"patch" };
         let mut parts = vec![
-            form,
+            format,
             key.as_bytes(),
-            named(header::IF_MATCH),
-            named(header::IF_NONE_MATCH),
+            header_bytes(header::IF_MATCH),
+            header_bytes(header::IF_NONE_MATCH),
             &received.bytes,
         ];
         parts.extend(headers.get(header::IF_UNMODIFIED_SINCE).map(HeaderValue::as_bytes));
-        (key_of_request, RequestHash::of_parts(&parts))
+        (request_key, RequestHash::of_parts(&parts))
     });
     match api
         .service
         .patch_value(PatchValue { key: key.clone(), edit, expiry, condition, idempotency })
         .await?
     {
-        PatchAnswer::Stored { entry, created, replayed } => {
-            Ok(stored(entry, created, replayed, headers))
+        PatchOutcome::Stored { entry, created, replayed } => {
+            Ok(stored_response(entry, created, replayed, headers))
         }
-        PatchAnswer::Absent => Err(not_found()),
-        PatchAnswer::Unfit(why) => {
-            Err(Problem::new(Kind::Unfit, format!("The patch does not fit: {why}.")))
+        PatchOutcome::NotFound => Err(not_found()),
+        PatchOutcome::PatchConflict(reason) => {
+            Err(Problem::new(Kind::PatchConflict, format!("The patch does not fit: {reason}.")))
         }
-        PatchAnswer::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
+        PatchOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }

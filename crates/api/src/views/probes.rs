@@ -42,8 +42,8 @@ pub(crate) async fn livez(_: &Api<'_>, _: Request) -> Result<Response, Problem> 
     ),
 )]
 pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
-    api.leaving.probed();
-    if api.leaving.has_begun() {
+    api.readiness.record_probe();
+    if api.readiness.is_shutting_down() {
         return Ok(headers::plain(
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain; charset=utf-8",
@@ -51,7 +51,7 @@ pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Proble
         ));
     }
     let health = api.service.health().await;
-    if !api.service.known_tokens().can_admit() {
+    if !api.service.token_cache().can_admit() {
         return Ok(headers::plain(
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain; charset=utf-8",
@@ -88,7 +88,7 @@ pub(crate) async fn leads(api: &Api<'_>, _: Request) -> Result<Response, Problem
     // A node that is to be in a cluster, and is not yet, orders nothing.
     let cluster = status.cluster.as_ref();
     let role = cluster.map_or(MemberRole::Leader, |cluster| {
-        cluster.nodes.first().map_or(MemberRole::Learner, |own| own.role)
+        cluster.nodes.first().map_or(MemberRole::Learner, |this_node| this_node.role)
     });
     let code =
         if role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some()) {

@@ -2,27 +2,26 @@
 
 use axum::extract::Request;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use kvstore_service::{PutAnswer, PutValue};
+use kvstore_service::{PutOutcome, PutValue};
 use kvstore_types::{Entry, Expiry, Key, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX};
 
 use crate::{
     problem::{Kind, Problem, sentence},
     request::{
-        accept::Form,
-        body::{self, Limit},
+        accept::ResponseFormat,
+        body::{self, BodyLimit},
         conditions,
-        headers::{Media, idempotency_key, media, prefers_minimal},
+        headers::{BodyType, body_type, idempotency_key, prefers_minimal},
         key::{self, KV_KEY},
         query::{self, Query},
     },
     response::{Response, headers},
     serializers::{
         entry::entry_body,
-        examples,
-        given_ttl::KEEP,
-        json, parameters,
+        examples, json, parameters,
         put_body::{PutBody, parse_put},
         schemas,
+        ttl_input::KEEP,
     },
     state::Api,
 };
@@ -40,7 +39,7 @@ use crate::{
         parameters::KeyInPath,
         parameters::PutOptions,
         parameters::WriteHeaders,
-        parameters::AnswerHeaders,
+        parameters::PreferHeader,
     ),
     request_body(content(
         (schemas::PutBody = "application/json", examples(
@@ -65,8 +64,8 @@ use crate::{
 pub(crate) async fn put_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let (key, query) = key::key_and_query(&parts.uri, &["ttl", "raw"])?;
-    let answer = put(api, &key, &query, &parts.headers, body).await;
-    named(answer, &key)
+    let result = put(api, &key, &query, &parts.headers, body).await;
+    with_key_header(result, &key)
 }
 
 async fn put(
@@ -76,25 +75,25 @@ async fn put(
     headers: &HeaderMap,
     body: axum::body::Body,
 ) -> Result<Response, Problem> {
-    let condition = conditions::of_write(headers)?;
+    let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
-    let media = media(headers)?;
-    if media.is("multipart/form-data") {
+    let media = body_type(headers)?;
+    if media.ends_with("multipart/form-data") {
         return Err(Problem::new(
             Kind::MediaType,
             "Forms with files are not taken; send the file itself: curl -X PUT --data-binary @file -H 'Content-Type: image/png' <url>.",
         ));
     }
     let is_raw = query.flag("raw")?;
-    let is_json = media == Media::Json && !is_raw;
+    let is_json = media == BodyType::Json && !is_raw;
     let limits = api.service.limits();
-    let body_limit = Limit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
-    let value_limit = Limit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
+    let body_limit = BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
+    let value_limit = BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
     let limit =
         if is_json || body_limit.bytes < value_limit.bytes { body_limit } else { value_limit };
     let query_expiry = expiry(query)?;
     if is_json && query_expiry.is_some() {
-        return Err(query::bad(
+        return Err(query::bad_query(
             "The ttl of a JSON body is its member \"ttl\"; leave the parameter out.".to_owned(),
         ));
     }
@@ -104,36 +103,36 @@ async fn put(
         drop(bytes);
         parsed
     } else {
-        PutBody { value: value_of(media, bytes)?, expiry: query_expiry.unwrap_or_default() }
+        PutBody { value: raw_value(media, bytes)?, expiry: query_expiry.unwrap_or_default() }
     };
     // A large value holds its share wherever it goes: in the queue of writes and in the answer.
     let (value, _held) = match reservation {
-        share if value.len() > INLINE_VALUE_BYTES_MAX => (value.keeping(share), None),
-        share => (value, Some(share)),
+        reserved if value.len() > INLINE_VALUE_BYTES_MAX => (value.keeping(reserved), None),
+        reserved => (value, Some(reserved)),
     };
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
-    put_answer(api.service.put_value(put).await?, headers)
+    put_response(api.service.put_value(put).await?, headers)
 }
 
 /// The answer to a put. The request's headers say how much it tells.
-pub(crate) fn put_answer(answer: PutAnswer, headers: &HeaderMap) -> Result<Response, Problem> {
-    match answer {
-        PutAnswer::Stored { entry, created, replayed } => {
-            Ok(stored(entry, created, replayed, headers))
+pub(crate) fn put_response(result: PutOutcome, headers: &HeaderMap) -> Result<Response, Problem> {
+    match result {
+        PutOutcome::Stored { entry, created, replayed } => {
+            Ok(stored_response(entry, created, replayed, headers))
         }
-        PutAnswer::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
+        PutOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }
 
 /// The answer to a write of one entry: the entry as it is now, without its value where the client prefers that.
-pub(super) fn stored(
+pub(super) fn stored_response(
     mut entry: Entry,
     created: bool,
     replayed: bool,
-    asked: &HeaderMap,
+    request_headers: &HeaderMap,
 ) -> Response {
     let (header, location) = (entry.header, key::location(&entry.key).filter(|_| created));
-    let minimal = prefers_minimal(asked);
+    let minimal = prefers_minimal(request_headers);
     if minimal {
         entry.value = None;
     }
@@ -142,7 +141,7 @@ pub(super) fn stored(
         entry_body(entry),
     );
     let headers = response.headers_mut();
-    headers::describe(headers, &header, Form::Json);
+    headers::set_entry_headers(headers, &header, ResponseFormat::Json);
     headers::replayed(headers, replayed);
     headers::minimal(headers, minimal);
     if let Some(location) = location {
@@ -152,25 +151,25 @@ pub(super) fn stored(
 }
 
 /// The body as a value.
-fn value_of(media: Media, body: Vec<u8>) -> Result<Value, Problem> {
-    let no_document = |why| {
+fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, Problem> {
+    let invalid_json = |reason| {
         Problem::new(
             Kind::BadJson,
-            format!("The body is no JSON document that can be kept: {why}."),
+            format!("The body is no JSON document that can be kept: {reason}."),
         )
     };
     let media_type = match media {
-        Media::Json => return Value::json(json::text(&body)?).map_err(no_document),
-        Media::Form if parse_put(&body).is_ok() => {
+        BodyType::Json => return Value::json(json::text(&body)?).map_err(invalid_json),
+        BodyType::Form if parse_put(&body).is_ok() => {
             return Err(Problem::new(
                 Kind::BadRequest,
                 "The body is JSON, and no header says so; send Content-Type: application/json, or application/octet-stream to store it as it is.",
             ));
         }
-        Media::Form | Media::Bytes => None,
-        Media::Other(media_type) => Some(media_type),
+        BodyType::Form | BodyType::Bytes => None,
+        BodyType::Other(media_type) => Some(media_type),
     };
-    Value::new(body, media_type).map_err(no_document)
+    Value::new(body, media_type).map_err(invalid_json)
 }
 
 fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {
@@ -183,7 +182,7 @@ fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {
         text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten();
     let ttl = Ttl::from_seconds(seconds.unwrap_or(0));
     ttl.map(|ttl| Some(Expiry::Set(Some(ttl))))
-        .map_err(|error| query::bad(sentence(&format!("{error}, or {KEEP}"))))
+        .map_err(|error| query::bad_query(sentence(&format!("{error}, or {KEEP}"))))
 }
 
 /// The answer to a write whose condition did not hold: it names what is there.
@@ -193,7 +192,7 @@ pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> Probl
             let detail =
                 format!("The condition did not hold: the key has revision {}.", header.revision);
             Problem::new(Kind::PreconditionFailed, detail)
-                .header(header::ETAG, headers::etag(header, Form::Json))
+                .header(header::ETAG, headers::etag(header, ResponseFormat::Json))
         }
         None => Problem::new(
             Kind::PreconditionFailed,
@@ -203,9 +202,12 @@ pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> Probl
 }
 
 /// Names the key in a write's answer, so that a client notices a path that was rewritten on its way.
-pub(crate) fn named(answer: Result<Response, Problem>, key: &Key) -> Result<Response, Problem> {
-    let name = key::kv_key(key).unwrap_or(HeaderValue::from_static(""));
-    match answer {
+pub(crate) fn with_key_header(
+    result: Result<Response, Problem>,
+    key: &Key,
+) -> Result<Response, Problem> {
+    let name = key::header_value(key).unwrap_or(HeaderValue::from_static(""));
+    match result {
         Ok(mut response) => {
             response.headers_mut().insert(KV_KEY, name);
             Ok(response)

@@ -2,7 +2,7 @@
 
 use axum::{body::Body, extract::Request};
 use http::{StatusCode, header};
-use kvstore_service::{FoldersAnswer, FoldersQuery, PreviewsAnswer, RangeAnswer, Reservation};
+use kvstore_service::{DelimitedPage, DelimitedQuery, PreviewPage, ReadRangeResult, Reservation};
 use kvstore_types::{
     Consistency, Entry, Key, KeyFilter, KeyRange, Projection, RangeQuery,
     limits::{PAGE_ENTRIES_MAX, PREVIEW_BYTES_MAX},
@@ -12,14 +12,14 @@ use super::read_value::consistency;
 use crate::{
     problem::{Problem, sentence},
     request::{
-        body::NoLength,
-        query::{Query, bad},
+        body::UnknownLengthBody,
+        query::{Query, bad_query},
     },
     response::{Response, headers},
     serializers::{
-        entry::{Line, lines_body, write_escaped},
+        entry::{ArrayElement, array_body, write_escaped},
         examples, parameters,
-        preview::preview_line,
+        preview::preview_element,
         schemas,
     },
     state::Api,
@@ -63,24 +63,24 @@ use crate::{
     ),
 )]
 pub(crate) async fn read_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), KNOWN)?;
+    let query = Query::parse(request.uri().query(), PARAMETERS)?;
     let consistency = consistency(&query)?;
-    let mut asked = range_query(&query)?;
+    let mut scan = range_query(&query)?;
     if let Some(delimiter) = query.non_empty("delimiter") {
-        return folders(api, asked, &query, delimiter).await;
+        return folders(api, scan, &query, delimiter).await;
     }
     if query.flag("folders_only")? {
-        return Err(bad("folders_only needs a delimiter, such as delimiter=/.".to_owned()));
+        return Err(bad_query("folders_only needs a delimiter, such as delimiter=/.".to_owned()));
     }
     if query.flag("count_only")? {
-        asked.projection = Projection::Header;
+        scan.projection = Projection::Header;
     }
-    let RangeAnswer { page, reservation } = api.service.read_range(&asked, consistency).await?;
-    let applied =
-        (consistency == Consistency::Stale && api.service.tells_applied()).then_some(page.applied);
+    let ReadRangeResult { page, reservation } = api.service.read_range(&scan, consistency).await?;
+    let applied = (consistency == Consistency::Stale && api.service.reports_applied_revision())
+        .then_some(page.applied);
     let mut response = if query.flag("count_only")? {
         let mut out = format!("{{\"count\":{},\"results\":[]", page.entries.len()).into_bytes();
-        cursor_member(&mut out, page.next.as_ref());
+        write_cursor_fields(&mut out, page.next.as_ref());
         headers::kv_json(StatusCode::OK, Body::from(out))
     } else {
         let listing = Listing {
@@ -89,13 +89,13 @@ pub(crate) async fn read_range(api: &Api<'_>, request: Request) -> Result<Respon
             next: page.next,
             reservations: vec![reservation],
         };
-        page_of(api, listing, &query).await?
+        page_response(api, listing, &query).await?
     };
-    headers::applied(response.headers_mut(), applied);
+    headers::set_applied_revision(response.headers_mut(), applied);
     Ok(response)
 }
 
-const KNOWN: &[&str] = &[
+const PARAMETERS: &[&str] = &[
     "start",
     "end",
     "prefix",
@@ -118,22 +118,23 @@ async fn folders(
     delimiter: &str,
 ) -> Result<Response, Problem> {
     if query.flag("count_only")? || query.get("consistency") == Some("stale") {
-        return Err(bad(
+        return Err(bad_query(
             "delimiter can't be used together with count_only, nor with consistency=stale."
                 .to_owned(),
         ));
     }
     if scan.filter.is_some() {
-        return Err(bad(
+        return Err(bad_query(
             "delimiter can't be used together with contains: a search shows whole keys.".to_owned(),
         ));
     }
     let prefix = query.non_empty("prefix").unwrap_or_default();
     let folders =
-        FoldersQuery { scan, prefix, delimiter, folders_only: query.flag("folders_only")? };
-    let FoldersAnswer { entries, prefixes, next, reservations } =
-        api.service.read_folders(folders).await?;
-    page_of(api, Listing { entries, prefixes: Some(prefixes), next, reservations }, query).await
+        DelimitedQuery { scan, prefix, delimiter, prefixes_only: query.flag("folders_only")? };
+    let DelimitedPage { entries, prefixes, next, reservations } =
+        api.service.read_delimited(folders).await?;
+    page_response(api, Listing { entries, prefixes: Some(prefixes), next, reservations }, query)
+        .await
 }
 
 /// What a page shows.
@@ -152,43 +153,49 @@ async fn with_previews(
     bytes: usize,
     query: &Query<'_>,
 ) -> Result<Listing, Problem> {
-    let PreviewsAnswer { entries, cut_after, reservations } =
+    let PreviewPage { entries, truncated_after: cut_after, reservations } =
         api.service.read_previews(page.entries, bytes, consistency(query)?).await?;
     if let (Some(last), Some(prefixes)) = (&cut_after, &mut page.prefixes) {
         let reverse = query.flag("reverse")?;
-        prefixes.retain(|folder| (folder.as_str() < last.as_str()) != reverse);
+        prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != reverse);
     }
     page.reservations.extend(reservations);
     Ok(Listing { entries, next: cut_after.or(page.next), ..page })
 }
 
-async fn page_of(api: &Api<'_>, page: Listing, query: &Query<'_>) -> Result<Response, Problem> {
-    let (Listing { entries, prefixes, next, reservations }, line): (_, fn(Entry) -> Line) =
-        match preview(query)? {
-            Some(bytes) => (with_previews(api, page, bytes, query).await?, preview_line),
-            None => (page, Line::Entry),
-        };
+async fn page_response(
+    api: &Api<'_>,
+    page: Listing,
+    query: &Query<'_>,
+) -> Result<Response, Problem> {
+    let (Listing { entries, prefixes, next, reservations }, to_element): (
+        _,
+        fn(Entry) -> ArrayElement,
+    ) = match preview(query)? {
+        Some(bytes) => (with_previews(api, page, bytes, query).await?, preview_element),
+        None => (page, ArrayElement::Entry),
+    };
     let before = format!("{{\"count\":{},\"results\":[", entries.len()).into_bytes();
     let mut after = Vec::with_capacity(64);
     after.push(b']');
     if let Some(prefixes) = prefixes {
-        prefixes_member(&mut after, &prefixes);
+        write_prefixes_field(&mut after, &prefixes);
     }
-    cursor_member(&mut after, next.as_ref());
+    write_cursor_fields(&mut after, next.as_ref());
     let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
-    let lines = entries.into_iter().map(line).collect();
+    let elements = entries.into_iter().map(to_element).collect();
     let mut response =
-        headers::kv_json(StatusCode::OK, lines_body(before, lines, after, reservations));
+        headers::kv_json(StatusCode::OK, array_body(before, elements, after, reservations));
     if expires {
         headers::no_store(response.headers_mut());
     }
     Ok(response)
 }
 
-fn prefixes_member(out: &mut Vec<u8>, prefixes: &[String]) {
+fn write_prefixes_field(out: &mut Vec<u8>, prefixes: &[String]) {
     out.extend_from_slice(b",\"prefixes\":[");
-    for (place, prefix) in prefixes.iter().enumerate() {
-        out.extend_from_slice(if place > 0 { b",\"" } else { b"\"" });
+    for (index, prefix) in prefixes.iter().enumerate() {
+        out.extend_from_slice(if index > 0 { b",\"" } else { b"\"" });
         write_escaped(out, prefix);
         out.push(b'"');
     }
@@ -196,7 +203,7 @@ fn prefixes_member(out: &mut Vec<u8>, prefixes: &[String]) {
 }
 
 /// The end of an answer that may have more after it.
-pub(super) fn cursor_member(out: &mut Vec<u8>, next: Option<&Key>) {
+pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
     match next {
         None => out.extend_from_slice(b",\"has_more\":false}"),
         Some(next) => {
@@ -219,32 +226,35 @@ pub(super) fn cursor_member(out: &mut Vec<u8>, next: Option<&Key>) {
 )]
 pub(crate) async fn head_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let mut response = read_range(api, request).await?;
-    *response.body_mut() = Body::new(NoLength);
+    *response.body_mut() = Body::new(UnknownLengthBody);
     response.headers_mut().remove(header::CONTENT_LENGTH);
     Ok(response)
 }
 
 /// The key that a parameter names.
-pub(super) fn key_of(query: &Query<'_>, name: &str) -> Result<Option<Key>, Problem> {
+pub(super) fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<Key>, Problem> {
     query
         .non_empty(name)
         .map(Key::new)
         .transpose()
-        .map_err(|error| bad(format!("{name} is not a key: {error}.")))
+        .map_err(|error| bad_query(format!("{name} is not a key: {error}.")))
 }
 
 /// The range between `start` and `end`, of keys that begin with `prefix`.
-pub(super) fn range_of(query: &Query<'_>) -> Result<KeyRange, Problem> {
-    let range =
-        KeyRange::new(key_of(query, "start")?, key_of(query, "end")?, query.non_empty("prefix"));
-    range.map_err(|error| bad(sentence(&error.to_string())))
+pub(super) fn key_range(query: &Query<'_>) -> Result<KeyRange, Problem> {
+    let range = KeyRange::new(
+        key_parameter(query, "start")?,
+        key_parameter(query, "end")?,
+        query.non_empty("prefix"),
+    );
+    range.map_err(|error| bad_query(sentence(&error.to_string())))
 }
 
 fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
     Ok(RangeQuery {
-        range: range_of(query)?,
+        range: key_range(query)?,
         filter: query.non_empty("contains").map(KeyFilter::contains),
-        after: key_of(query, "cursor")?,
+        after: key_parameter(query, "cursor")?,
         limit: query.get("limit").map_or(Ok(PAGE_ENTRIES_MAX), limit)?,
         reverse: query.flag("reverse")?,
         projection: if preview(query)?.is_some() || query.flag("keys_only")? {
@@ -259,12 +269,12 @@ fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
 fn preview(query: &Query<'_>) -> Result<Option<usize>, Problem> {
     let Some(text) = query.get("preview") else { return Ok(None) };
     if query.flag("count_only")? {
-        return Err(bad("preview can't be used together with count_only.".to_owned()));
+        return Err(bad_query("preview can't be used together with count_only.".to_owned()));
     }
     let bytes = text.parse().ok().filter(|bytes| (1..=PREVIEW_BYTES_MAX).contains(bytes));
-    bytes
-        .map(Some)
-        .ok_or_else(|| bad(format!("preview is a number of bytes from 1 to {PREVIEW_BYTES_MAX}.")))
+    bytes.map(Some).ok_or_else(|| {
+        bad_query(format!("preview is a number of bytes from 1 to {PREVIEW_BYTES_MAX}."))
+    })
 }
 
 /// Any integer above the greatest page counts as that page, however many digits it has.
@@ -275,7 +285,7 @@ pub(super) fn limit(text: &str) -> Result<usize, Problem> {
     if is_number && limit > 0 {
         Ok(limit)
     } else {
-        Err(bad(format!(
+        Err(bad_query(format!(
             "limit is a whole number from 1 up; more than {PAGE_ENTRIES_MAX} counts as that."
         )))
     }

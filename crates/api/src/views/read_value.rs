@@ -2,7 +2,7 @@
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use kvstore_service::{ReadAnswer, ServiceError};
+use kvstore_service::{ReadValueResult, ServiceError};
 use kvstore_types::{Consistency, Entry, Header, Key, MediaType, Projection, Revision};
 use serde_json::json;
 
@@ -10,12 +10,12 @@ use super::put_value::condition_failed;
 use crate::{
     problem::{Kind, Problem},
     request::{
-        accept::{self, Form},
-        body::NoLength,
+        accept::{self, ResponseFormat},
+        body::UnknownLengthBody,
         conditions::{self, Precondition},
         key,
-        query::{Query, bad},
-        range::{self, Part},
+        query::{Query, bad_query},
+        range::{self, RequestedRange},
     },
     response::{Response, headers},
     serializers::{entry::entry_body, examples, parameters, schemas, time::http_date},
@@ -49,54 +49,63 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
     ),
 )]
 pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let asked = Asked::of(&request)?;
-    let ReadAnswer { entry, applied } =
-        api.service.read_value(&asked.key, Projection::Full, asked.consistency).await?;
+    let read = ReadParameters::parse(&request)?;
+    let ReadValueResult { entry, applied } =
+        api.service.read_value(&read.key, Projection::Full, read.consistency).await?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
-    let form = asked.form(&request, entry.media_type.as_ref());
-    if let Some(response) = not_modified(request.headers(), &header, form, applied)? {
+    let format = read.format(&request, entry.media_type.as_ref());
+    if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
-    if form == Form::Json {
+    if format == ResponseFormat::Json {
         return Ok(json(entry_body(entry), &header, applied));
     }
     let value = entry.value.unwrap_or_default();
     let length = value.len();
-    match range::of(
+    match range::requested_range(
         request.headers(),
         length,
-        &headers::etag(&header, form),
+        &headers::etag(&header, format),
         http_date(header.updated_at).as_ref(),
     ) {
-        Part::Whole => Ok(raw(Body::from(value), &header, entry.media_type.as_ref(), applied)),
-        Part::Bytes(part) => {
-            let place = format!("bytes {}-{}/{length}", part.start, part.end - 1);
-            let mut response =
-                raw(Body::from(value.slice(part)), &header, entry.media_type.as_ref(), applied);
+        RequestedRange::Whole => {
+            Ok(raw_response(Body::from(value), &header, entry.media_type.as_ref(), applied))
+        }
+        RequestedRange::Bytes(part) => {
+            let content_range = format!("bytes {}-{}/{length}", part.start, part.end - 1);
+            let mut response = raw_response(
+                Body::from(value.slice(part)),
+                &header,
+                entry.media_type.as_ref(),
+                applied,
+            );
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-            response
-                .headers_mut()
-                .extend(HeaderValue::try_from(place).map(|place| (header::CONTENT_RANGE, place)));
+            response.headers_mut().extend(
+                HeaderValue::try_from(content_range)
+                    .map(|content_range| (header::CONTENT_RANGE, content_range)),
+            );
             Ok(response)
         }
-        Part::Nothing => {
+        RequestedRange::Unsatisfiable => {
             let problem = Problem::new(
-                Kind::RangeUnfit,
+                Kind::RangeNotSatisfiable,
                 format!(
                     "The value has {length} bytes; ask for a range that begins before its end."
                 ),
             );
-            let place = HeaderValue::try_from(format!("bytes */{length}"))
+            let content_range = HeaderValue::try_from(format!("bytes */{length}"))
                 .unwrap_or(HeaderValue::from_static("bytes */*"));
-            Err(problem.header(header::CONTENT_RANGE, place))
+            Err(problem.header(header::CONTENT_RANGE, content_range))
         }
     }
 }
 
 /// The answer to a read without conditions that takes JSON.
-pub(crate) fn shown(read: Result<ReadAnswer, ServiceError>) -> Result<Response, Problem> {
-    let ReadAnswer { entry, applied } = read?;
+pub(crate) fn unconditional_read_response(
+    read: Result<ReadValueResult, ServiceError>,
+) -> Result<Response, Problem> {
+    let ReadValueResult { entry, applied } = read?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
     Ok(json(entry_body(entry), &header, applied))
@@ -114,44 +123,45 @@ pub(crate) fn shown(read: Result<ReadAnswer, ServiceError>) -> Result<Response, 
     ),
 )]
 pub(crate) async fn head_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let asked = Asked::of(&request)?;
-    let ReadAnswer { entry, applied } =
-        api.service.read_value(&asked.key, Projection::Header, asked.consistency).await?;
+    let read = ReadParameters::parse(&request)?;
+    let ReadValueResult { entry, applied } =
+        api.service.read_value(&read.key, Projection::Header, read.consistency).await?;
     let Entry { header, media_type, .. } = entry.ok_or_else(|| not_found_as_of(applied))?;
-    let form = asked.form(&request, media_type.as_ref());
-    if let Some(response) = not_modified(request.headers(), &header, form, applied)? {
+    let format = read.format(&request, media_type.as_ref());
+    if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
-    if form == Form::Json {
-        return Ok(json(Body::new(NoLength), &header, applied));
+    if format == ResponseFormat::Json {
+        return Ok(json(Body::new(UnknownLengthBody), &header, applied));
     }
-    let mut response = raw(Body::new(NoLength), &header, media_type.as_ref(), applied);
+    let mut response =
+        raw_response(Body::new(UnknownLengthBody), &header, media_type.as_ref(), applied);
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(header.value_len));
     Ok(response)
 }
 
 /// What a reader asks for.
-struct Asked {
+struct ReadParameters {
     key: Key,
     /// Where the query names it, which goes before `Accept`.
-    form: Option<Form>,
+    format: Option<ResponseFormat>,
     consistency: Consistency,
 }
 
-impl Asked {
-    fn of(request: &Request) -> Result<Self, Problem> {
+impl ReadParameters {
+    fn parse(request: &Request) -> Result<Self, Problem> {
         let (key, query) = key::key_and_query(request.uri(), &["raw", "consistency"])?;
-        let form = match query.get("raw") {
+        let format = match query.get("raw") {
             None => None,
-            Some(_) if query.flag("raw")? => Some(Form::Raw),
-            Some(_) => Some(Form::Json),
+            Some(_) if query.flag("raw")? => Some(ResponseFormat::Raw),
+            Some(_) => Some(ResponseFormat::Json),
         };
-        Ok(Self { key, form, consistency: consistency(&query)? })
+        Ok(Self { key, format, consistency: consistency(&query)? })
     }
 
     /// The form of the answer for a value of this type.
-    fn form(&self, request: &Request, stored: Option<&MediaType>) -> Form {
-        self.form.unwrap_or_else(|| accept::form(request.headers(), stored))
+    fn format(&self, request: &Request, stored: Option<&MediaType>) -> ResponseFormat {
+        self.format.unwrap_or_else(|| accept::negotiate_format(request.headers(), stored))
     }
 }
 
@@ -160,7 +170,7 @@ pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
     match query.get("consistency") {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
-        Some(_) => Err(bad("consistency is linearizable or stale.".to_owned())),
+        Some(_) => Err(bad_query("consistency is linearizable or stale.".to_owned())),
     }
 }
 
@@ -171,29 +181,33 @@ pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
 fn not_modified(
     headers: &HeaderMap,
     entry: &Header,
-    form: Form,
+    format: ResponseFormat,
     applied: Option<Revision>,
 ) -> Result<Option<Response>, Problem> {
-    match conditions::of_read(headers, || headers::etag(entry, form), Some(entry.updated_at)) {
-        Precondition::Holds => return Ok(None),
+    match conditions::evaluate_read(
+        headers,
+        || headers::etag(entry, format),
+        Some(entry.updated_at),
+    ) {
+        Precondition::Passed => return Ok(None),
         Precondition::Failed => return Err(condition_failed(Some(entry))),
         Precondition::NotModified => {}
     }
     let mut response = headers::kv(StatusCode::NOT_MODIFIED, Body::empty());
-    headers::describe(response.headers_mut(), entry, form);
-    headers::applied(response.headers_mut(), applied);
+    headers::set_entry_headers(response.headers_mut(), entry, format);
+    headers::set_applied_revision(response.headers_mut(), applied);
     Ok(Some(response))
 }
 
 fn json(body: Body, entry: &Header, applied: Option<Revision>) -> Response {
     let mut response = headers::kv_json(StatusCode::OK, body);
-    headers::describe(response.headers_mut(), entry, Form::Json);
-    headers::applied(response.headers_mut(), applied);
+    headers::set_entry_headers(response.headers_mut(), entry, ResponseFormat::Json);
+    headers::set_applied_revision(response.headers_mut(), applied);
     response
 }
 
 /// The value itself. Whatever it is, no page that opens it runs it: a sandbox has an origin of its own.
-fn raw(
+fn raw_response(
     body: Body,
     entry: &Header,
     media_type: Option<&MediaType>,
@@ -201,9 +215,9 @@ fn raw(
 ) -> Response {
     let mut response = headers::kv(StatusCode::OK, body);
     let headers = response.headers_mut();
-    headers::describe(headers, entry, Form::Raw);
-    headers::applied(headers, applied);
-    headers.insert(header::CONTENT_TYPE, shown_as(media_type));
+    headers::set_entry_headers(headers, entry, ResponseFormat::Raw);
+    headers::set_applied_revision(headers, applied);
+    headers.insert(header::CONTENT_TYPE, safe_content_type(media_type));
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
@@ -217,7 +231,7 @@ fn raw(
 }
 
 /// The media type of an answer. Scripts and styles go out as text: a page of this server would load them in spite of the sandbox.
-fn shown_as(media_type: Option<&MediaType>) -> HeaderValue {
+fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
     let Some(media_type) = media_type else {
         return HeaderValue::from_static("application/octet-stream");
     };

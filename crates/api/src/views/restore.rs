@@ -5,9 +5,9 @@ use http::StatusCode;
 use kvstore_types::RestoreOutcome;
 
 use crate::{
-    problem::{Faults, Kind, Problem},
+    problem::{Kind, Problem, ValidationErrors},
     request::{
-        body::{self, Limit},
+        body::{self, BodyLimit},
         conditions,
         headers::expect_json,
         query::Query,
@@ -41,17 +41,18 @@ use crate::{
 pub(crate) async fn restore(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
-    conditions::none_on_batch(&parts.headers)?;
+    conditions::reject_on_batch(&parts.headers)?;
     expect_json(&parts.headers)?;
-    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let batch = parse_restore(&received.bytes)?;
-    let _reservation = received.parsed(api, batch.items().len(), batch.weight()).await?;
+    let _reservation =
+        received.into_batch_reservation(api, batch.items().len(), batch.weight()).await?;
     let (count, expected) = (batch.items().len(), batch.expected());
     match api.service.restore(batch).await? {
         RestoreOutcome::Restored { applied } => {
-            let answer = format!("{{\"count\":{count},\"applied_revision\":{applied}}}");
-            Ok(headers::kv_json(StatusCode::OK, Body::from(answer)))
+            let document = format!("{{\"count\":{count},\"applied_revision\":{applied}}}");
+            Ok(headers::kv_json(StatusCode::OK, Body::from(document)))
         }
         RestoreOutcome::Moved { applied } => Err(Problem::new(
             Kind::PreconditionFailed,
@@ -60,27 +61,27 @@ pub(crate) async fn restore(api: &Api<'_>, request: Request) -> Result<Response,
             ),
         )),
         RestoreOutcome::Occupied(failed) => {
-            let mut faults = Faults::default();
+            let mut errors = ValidationErrors::default();
             for failed in failed {
-                let holds = failed.current.map_or_else(String::new, |header| {
+                let revision_note = failed.current.map_or_else(String::new, |header| {
                     format!(": the key holds revision {}", header.revision)
                 });
-                faults.push(
+                errors.push(
                     format!("/items/{}/key", failed.index),
-                    format!("another entry is there{holds}"),
+                    format!("another entry is there{revision_note}"),
                 );
             }
-            Err(Problem::with_faults(Kind::PreconditionFailed, faults))
+            Err(Problem::with_errors(Kind::PreconditionFailed, errors))
         }
         RestoreOutcome::Ahead(positions) => {
-            let mut faults = Faults::default();
-            for at in positions {
-                faults.push(
-                    format!("/items/{at}/updated_at"),
+            let mut errors = ValidationErrors::default();
+            for index in positions {
+                errors.push(
+                    format!("/items/{index}/updated_at"),
                     "it is more than an hour ahead of this server's clock; set the clock right",
                 );
             }
-            Err(Problem::with_faults(Kind::BadItems, faults))
+            Err(Problem::with_errors(Kind::BadBody, errors))
         }
     }
 }

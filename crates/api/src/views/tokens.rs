@@ -11,9 +11,9 @@ use utoipa::ToSchema;
 
 use crate::{
     operation::TOKENS,
-    problem::{Faults, Kind, Problem},
+    problem::{Kind, Problem, ValidationErrors},
     request::{
-        body::{self, Limit},
+        body::{self, BodyLimit},
         headers::expect_json,
         query::Query,
     },
@@ -58,12 +58,12 @@ struct Token {
 }
 
 impl Token {
-    fn of(record: TokenRecord, token: Option<String>) -> Self {
+    fn from_record(record: TokenRecord, token: Option<String>) -> Self {
         let grants: Vec<_> = record.grants().iter().map(Grant::from).collect();
         let Grant { rights, prefixes } = grants.first().cloned().unwrap_or_default();
         Self {
-            created_at: time(record.created_at()),
-            expires_at: record.expires_at().map(time),
+            created_at: format_timestamp(record.created_at()),
+            expires_at: record.expires_at().map(format_timestamp),
             rights,
             requests_per_second: record.requests_per_second.map(NonZeroU32::get),
             name: record.name,
@@ -96,19 +96,19 @@ pub(crate) struct TokenBody {
 }
 
 impl TokenBody {
-    fn check(self) -> Result<NewToken, Problem> {
-        let mut faults = Faults::default();
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    fn validate(self) -> Result<NewToken, Problem> {
+        let mut errors = ValidationErrors::default();
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         if !(1..=NAME_CHARS_MAX).contains(&self.name.len())
-            || !self.name.bytes().all(is_name)
+            || !self.name.bytes().all(is_name_byte)
             || self.name == "-"
         {
-            faults.push("/name", "a name has 1 to 64 letters, digits, hyphens and underscores");
+            errors.push("/name", "a name has 1 to 64 letters, digits, hyphens and underscores");
         }
         let grants = match (self.grants, self.rights) {
             (None, rights) => vec![
                 Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes }
-                    .check("", &mut faults),
+                    .validate("", &mut errors),
             ],
             (Some(grants), None)
                 if self.prefixes.is_empty() && (1..=GRANTS_MAX).contains(&grants.len()) =>
@@ -116,11 +116,11 @@ impl TokenBody {
                 grants
                     .into_iter()
                     .enumerate()
-                    .map(|(index, grant)| grant.check(&format!("/grants/{index}"), &mut faults))
+                    .map(|(index, grant)| grant.validate(&format!("/grants/{index}"), &mut errors))
                     .collect()
             }
             (Some(_), _) => {
-                faults.push(
+                errors.push(
                     "/grants",
                     format!(
                         "it has 1 to {GRANTS_MAX} grants, and comes in place of rights and prefixes"
@@ -130,17 +130,17 @@ impl TokenBody {
             }
         };
         if self.ttl.is_some_and(|seconds| !(1..=TTL_SECONDS_MAX).contains(&seconds)) {
-            faults.push(
+            errors.push(
                 "/ttl",
                 format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"),
             );
         }
         if self.requests_per_second.is_some_and(|rate| !(1..=RATE_MAX).contains(&rate)) {
-            faults
+            errors
                 .push("/requests_per_second", format!("it is a whole number from 1 to {RATE_MAX}"));
         }
-        if faults.count() > 0 {
-            return Err(Problem::with_faults(Kind::BadItems, faults));
+        if errors.count() > 0 {
+            return Err(Problem::with_errors(Kind::BadBody, errors));
         }
         Ok(NewToken {
             name: self.name,
@@ -167,9 +167,14 @@ impl TokenBody {
 )]
 pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
-    let tokens =
-        api.service.tokens().await?.into_iter().map(|record| Token::of(record, None)).collect();
-    Ok(answer(StatusCode::OK, &Tokens { tokens }))
+    let tokens = api
+        .service
+        .tokens()
+        .await?
+        .into_iter()
+        .map(|record| Token::from_record(record, None))
+        .collect();
+    Ok(json_response(StatusCode::OK, &Tokens { tokens }))
 }
 
 /// Make a token
@@ -197,9 +202,9 @@ pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Respo
     ))),
 )]
 pub(crate) async fn create_token(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let body: TokenBody = document(api, request).await?;
-    let (record, token) = api.service.create_token(body.check()?).await?;
-    Ok(answer(StatusCode::CREATED, &Token::of(record, Some(token))))
+    let body: TokenBody = json_body(api, request).await?;
+    let (record, token) = api.service.create_token(body.validate()?).await?;
+    Ok(json_response(StatusCode::CREATED, &Token::from_record(record, Some(token))))
 }
 
 /// Revoke a token
@@ -222,32 +227,32 @@ pub(crate) async fn revoke_token(api: &Api<'_>, request: Request) -> Result<Resp
 }
 
 /// A time as answers show it.
-pub(super) fn time(time: Timestamp) -> String {
+pub(super) fn format_timestamp(format_timestamp: Timestamp) -> String {
     let mut text = Vec::new();
-    write_time(&mut text, time);
+    write_time(&mut text, format_timestamp);
     String::from_utf8(text).unwrap_or_default()
 }
 
 /// A body that is one small document.
-pub(super) async fn document<T: for<'de> Deserialize<'de>>(
+pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
     api: &Api<'_>,
     request: Request,
 ) -> Result<T, Problem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     expect_json(&parts.headers)?;
-    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let text = json::text(&received.bytes)?;
     json::check_syntax(text)?;
     serde_json::from_str(text).map_err(|error| {
-        let mut faults = Faults::default();
-        faults.push("", json_fault(&error));
-        Problem::with_faults(Kind::BadItems, faults)
+        let mut errors = ValidationErrors::default();
+        errors.push("", json_fault(&error));
+        Problem::with_errors(Kind::BadBody, errors)
     })
 }
 
 /// An answer that no cache may keep.
-pub(super) fn answer(status: StatusCode, document: &impl Serialize) -> Response {
+pub(super) fn json_response(status: StatusCode, document: &impl Serialize) -> Response {
     headers::plain(status, "application/json", serde_json::to_vec(document).unwrap_or_default())
 }

@@ -2,16 +2,16 @@
 
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
-use kvstore_embedded::open_memory_within;
+use kvstore_embedded::open_memory_with_budget;
 use kvstore_service::{
-    Budget, Caller, CallerCache, Demand, Grant, Limits, NewToken, Reason, Right, Service,
+    Budget, Caller, CallerCache, Demand, Grant, Limits, NewToken, Permission, Reason, Service,
     ServiceError,
 };
 use kvstore_storage::ManualClock;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Connection, Mode, START, Server, Setup, request, within};
+use crate::support::{Connection, START, Server, Setup, StoreMode, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 const NO_MEMORY: Demand = Demand::Entries { bytes: 0 };
@@ -19,11 +19,11 @@ const NO_MEMORY: Demand = Demand::Entries { bytes: 0 };
 /// A service for one request and 1 MiB, its own caller, and a token with this rate.
 async fn service(rate: u32) -> (Service, Arc<Caller>, String) {
     let budget = Budget::new(1 << 20);
-    let store = open_memory_within(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
+    let store = open_memory_with_budget(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
     let service = Service::new(store, budget, Limits { requests_max: 1, ..Limits::default() });
-    service.known_tokens().set_own("own");
-    let own = service.known_tokens().caller(Some(b"own")).unwrap();
-    let grants = vec![Grant { rights: vec![Right::Read], prefixes: Vec::new() }];
+    service.token_cache().set_root("own");
+    let root = service.token_cache().caller(Some(b"own")).unwrap();
+    let grants = vec![Grant { rights: vec![Permission::Read], prefixes: Vec::new() }];
     let token = NewToken {
         name: "a".into(),
         grants,
@@ -31,47 +31,47 @@ async fn service(rate: u32) -> (Service, Arc<Caller>, String) {
         requests_per_second: NonZeroU32::new(rate),
     };
     let (_, secret) =
-        service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap();
-    (service, own, secret)
+        service.enter(&root, Demand::Control).unwrap().create_token(token).await.unwrap();
+    (service, root, secret)
 }
 
 fn reason<T>(entered: Result<T, ServiceError>) -> Option<Reason> {
     match entered {
         Ok(_) => None,
-        Err(ServiceError::Refused(refusal)) => Some(refusal.report().reason),
+        Err(ServiceError::Rejected(rejection)) => Some(rejection.report().reason),
         Err(error) => panic!("{error}"),
     }
 }
 
 #[tokio::test]
-async fn a_session_holds_its_place_and_its_memory_and_a_refusal_takes_nothing() {
-    let (service, own, secret) = service(1).await;
-    let limited = service.known_tokens().caller(Some(secret.as_bytes())).unwrap();
+async fn session_holds_permit_and_memory_but_rejection_holds_nothing() {
+    let (service, root, secret) = service(1).await;
+    let limited = service.token_cache().caller(Some(secret.as_bytes())).unwrap();
     assert_eq!(
         reason(service.enter(&limited, Demand::Entries { bytes: 2 << 20 })),
         Some(Reason::MemoryFull)
     );
-    let session = service.enter(&own, Demand::Entries { bytes: 1_000 }).unwrap();
+    let session = service.enter(&root, Demand::Entries { bytes: 1_000 }).unwrap();
     let more = session.reserve(24).unwrap();
     assert_eq!(service.budget().used(), 1_024);
     assert_eq!(reason(service.enter(&limited, NO_MEMORY)), Some(Reason::TooManyRequests));
-    assert_eq!(reason(service.enter(&own, Demand::Control)), None, "it is never shed");
+    assert_eq!(reason(service.enter(&root, Demand::Control)), None, "it is never shed");
     let pause = session.pause();
     assert_eq!(reason(service.enter(&limited, NO_MEMORY)), None, "its one turn is still there");
     drop(pause);
-    assert_eq!(reason(service.enter(&own, NO_MEMORY)), Some(Reason::TooManyRequests));
+    assert_eq!(reason(service.enter(&root, NO_MEMORY)), Some(Reason::TooManyRequests));
     drop((session, more));
-    assert_eq!((service.budget().used(), reason(service.enter(&own, NO_MEMORY))), (0, None));
+    assert_eq!((service.budget().used(), reason(service.enter(&root, NO_MEMORY))), (0, None));
 }
 
 #[tokio::test]
-async fn a_run_enters_once_and_as_far_as_the_rate_goes() {
-    let (service, own, secret) = service(5).await;
-    let limited = service.known_tokens().caller(Some(secret.as_bytes())).unwrap();
+async fn command_group_is_admitted_up_to_the_rate_limit() {
+    let (service, root, secret) = service(5).await;
+    let limited = service.token_cache().caller(Some(secret.as_bytes())).unwrap();
     let admitted = |caller, commands| {
-        service.enter_run(caller, commands, NO_MEMORY).map(|(_, admitted)| admitted)
+        service.enter_group(caller, commands, NO_MEMORY).map(|(_, admitted)| admitted)
     };
-    assert_eq!(admitted(&own, 1_000).unwrap(), 1_000);
+    assert_eq!(admitted(&root, 1_000).unwrap(), 1_000);
     assert_eq!(admitted(&limited, 3).unwrap(), 3);
     // The rate fills up meanwhile.
     assert!((2..10).contains(&admitted(&limited, 1_000).unwrap()));
@@ -79,29 +79,29 @@ async fn a_run_enters_once_and_as_far_as_the_rate_goes() {
 }
 
 #[tokio::test]
-async fn a_revoked_token_gets_no_session() {
-    let (service, own, secret) = service(0).await;
+async fn revoked_token_cannot_start_a_session() {
+    let (service, root, secret) = service(0).await;
     let mut cache = CallerCache::default();
     let caller = Arc::clone(cache.caller(&service, Some(secret.as_bytes())).unwrap());
-    assert!(service.enter(&own, Demand::Control).unwrap().revoke_token("a").await.unwrap());
-    assert!(matches!(service.enter(&caller, Demand::Control), Err(ServiceError::RightsEnded)));
+    assert!(service.enter(&root, Demand::Control).unwrap().revoke_token("a").await.unwrap());
+    assert!(matches!(service.enter(&caller, Demand::Control), Err(ServiceError::TokenRevoked)));
     assert!(cache.caller(&service, Some(secret.as_bytes())).is_err());
 }
 
 /// A server that admits one request, and a connection that has sent this one, which waits for the store until the token is cancelled.
-async fn waiting(sent: &[u8]) -> (Server, Connection, CancellationToken) {
+async fn start_blocked_request(sent: &[u8]) -> (Server, Connection, CancellationToken) {
     let server = Server::with(Setup {
         limits: Limits { requests_max: 1, ..Limits::default() },
         ..Setup::default()
     })
     .await;
-    let go_on = CancellationToken::new();
-    server.store.set(Mode::Waits(go_on.clone()));
+    let release = CancellationToken::new();
+    server.store.set(StoreMode::Waits(release.clone()));
     let mut connection = server.connect().await;
     connection.send(sent).await;
     // A bad query is refused after admission, without a wait for the store.
     until_status(&server, "/kv-store/v1/kv/?x=1", 503).await;
-    (server, connection, go_on)
+    (server, connection, release)
 }
 
 async fn until_status(server: &Server, path: &str, status: u16) {
@@ -114,7 +114,7 @@ async fn until_status(server: &Server, path: &str, status: u16) {
 }
 
 #[tokio::test]
-async fn a_client_that_hung_up_does_not_keep_its_admission() {
+async fn client_disconnect_releases_its_admission() {
     let put = request("PUT", A, &[("Content-Type", "application/json")], br#"{"value":"x"}"#);
     let pipeline = request("GET", A, &[], b"").repeat(3);
     for sent in [
@@ -124,8 +124,8 @@ async fn a_client_that_hung_up_does_not_keep_its_admission() {
         pipeline,
         request("GET", A, &[("TE", "")], b""),
     ] {
-        let (server, connection, _never) = waiting(&sent).await;
-        server.store.set(Mode::Works);
+        let (server, connection, _never) = start_blocked_request(&sent).await;
+        server.store.set(StoreMode::Works);
         drop(connection);
         until_status(&server, A, 404).await;
         assert_eq!(server.budget.used(), 0);
@@ -133,29 +133,30 @@ async fn a_client_that_hung_up_does_not_keep_its_admission() {
 }
 
 #[tokio::test]
-async fn requests_that_come_behind_a_slow_one_are_not_lost() {
-    let (server, mut connection, go_on) = waiting(&request("GET", A, &[], b"")).await;
+async fn requests_pipelined_after_a_slow_one_are_not_lost() {
+    let (server, mut connection, release) =
+        start_blocked_request(&request("GET", A, &[], b"")).await;
     // More than is read ahead.
     connection.send(&request("GET", A, &[], b"").repeat(300)).await;
     // Once a later request was dropped for being slow and abandoned, this one is slow too.
-    let (other, gone, _never) = waiting(&request("GET", A, &[], b"")).await;
-    other.store.set(Mode::Works);
-    drop(gone);
+    let (other, abandoned, _never) = start_blocked_request(&request("GET", A, &[], b"")).await;
+    other.store.set(StoreMode::Works);
+    drop(abandoned);
     until_status(&other, A, 404).await;
-    server.store.set(Mode::Works);
-    go_on.cancel();
+    server.store.set(StoreMode::Works);
+    release.cancel();
     for _ in 0..=300 {
-        connection.answer("GET").await.problem(404, "key-not-found");
+        connection.response("GET").await.problem(404, "key-not-found");
     }
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_sending_side_gets_a_quick_answer() {
+async fn half_closed_client_still_receives_a_fast_response() {
     let server = Server::start().await;
     let mut connection = server.connect().await;
     connection
         .send(&request("PUT", A, &[("Content-Type", "application/json")], br#"{"value":"x"}"#))
         .await;
     connection.stream.shutdown().await.unwrap();
-    assert_eq!(connection.answer("PUT").await.status, 201);
+    assert_eq!(connection.response("PUT").await.status, 201);
 }

@@ -7,7 +7,7 @@ use crate::support::{Server, Setup};
 const BACKUP: &str = "/kv-store/v1/backup/";
 
 #[tokio::test]
-async fn a_store_without_files_says_so() {
+async fn in_memory_store_reports_that_backup_is_unsupported() {
     let server = Server::start().await;
     let problem = server.get(BACKUP).await.problem(501, "not-supported");
     assert!(problem["detail"].as_str().unwrap().contains("no files"), "{problem}");
@@ -17,18 +17,18 @@ async fn a_store_without_files_says_so() {
 }
 
 #[tokio::test]
-async fn what_is_asked_must_be_understood() {
+async fn invalid_backup_requests_are_rejected() {
     let server = Server::start().await;
     for query in ["rate_mb=fast", "rate_mb=-1", "rate_mb=", "rate=1", "rate_mb=1&rate_mb=1"] {
         server.get(&format!("{BACKUP}?{query}")).await.problem(400, "bad-query");
     }
-    let refused = server.call("POST", BACKUP, &[], b"").await;
-    refused.problem(405, "method-not-allowed");
-    assert_eq!(refused.header("allow"), Some("GET, HEAD"));
+    let rejected = server.call("POST", BACKUP, &[], b"").await;
+    rejected.problem(405, "method-not-allowed");
+    assert_eq!(rejected.header("allow"), Some("GET, HEAD"));
 }
 
 #[tokio::test]
-async fn a_backup_needs_the_token_and_is_not_shed() {
+async fn backup_requires_a_token_and_is_not_shed() {
     let limits = Limits { requests_max: 0, ..Limits::default() };
     let server = Server::with(Setup { token: Some("secret"), limits, ..Setup::default() }).await;
     server.get(BACKUP).await.problem(401, "unauthorized");

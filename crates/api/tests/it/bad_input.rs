@@ -8,10 +8,10 @@ use crate::support::{Server, Setup, request};
 const A: &str = "/kv-store/v1/kv/a/";
 
 #[tokio::test]
-async fn bad_keys_are_refused_by_every_method() {
+async fn invalid_keys_are_rejected_by_every_method() {
     let server = Server::start().await;
     server.put(A, "kept").await;
-    let before = server.everything().await;
+    let before = server.list_all().await;
     let long = "k".repeat(256);
     let long_in_bytes = "%C3%A9".repeat(256);
     let keys = [
@@ -34,15 +34,15 @@ async fn bad_keys_are_refused_by_every_method() {
     ];
     for key in keys {
         for method in ["GET", "HEAD", "PUT", "PATCH", "DELETE"] {
-            let answer = server.call(method, &format!("/kv-store/v1/kv/{key}"), &[], b"").await;
-            assert_eq!(answer.status, 400, "{method} {key}: {}", answer.text());
+            let response = server.call(method, &format!("/kv-store/v1/kv/{key}"), &[], b"").await;
+            assert_eq!(response.status, 400, "{method} {key}: {}", response.text());
             if method != "HEAD" {
                 let slug = if key.starts_with("?key=%zz") || key.starts_with("?key=%ff") {
                     "bad-query"
                 } else {
                     "bad-key"
                 };
-                answer.problem(400, slug);
+                response.problem(400, slug);
             }
         }
     }
@@ -50,14 +50,14 @@ async fn bad_keys_are_refused_by_every_method() {
         server.call(method, "/kv-store/v1/kv/", &[], b"x").await.problem(400, slug);
         server.call(method, "/kv-store/v1/kv", &[], b"x").await.problem(400, slug);
     }
-    assert_eq!(server.everything().await, before);
+    assert_eq!(server.list_all().await, before);
 }
 
 #[tokio::test]
-async fn bad_json_is_refused_with_line_and_column() {
+async fn invalid_json_is_rejected_with_line_and_column() {
     let server = Server::start().await;
     server.put(A, "kept").await;
-    let before = server.everything().await;
+    let before = server.list_all().await;
     let deep = "[".repeat(10_000);
     let deep_closed = format!("{{\"value\": {}{}}}", "[".repeat(10_000), "]".repeat(10_000));
     for (body, slug) in [
@@ -93,35 +93,38 @@ async fn bad_json_is_refused_with_line_and_column() {
         ("{\"value\": \"*\", \"encoding\": \"base64\"}", "bad-body"),
         ("{\"value\": \"AA\", \"encoding\": \"base64\"}", "bad-body"),
     ] {
-        let answer = server.put_json(A, body).await;
-        let problem = answer.problem(400, slug);
+        let response = server.put_json(A, body).await;
+        let problem = response.problem(400, slug);
         let detail = problem["detail"].as_str().unwrap();
-        let shown: String = body.chars().take(60).collect();
+        let excerpt: String = body.chars().take(60).collect();
         if slug == "bad-json" {
-            assert!(detail.contains(" line ") && detail.contains(" column "), "{shown}: {detail}");
+            assert!(
+                detail.contains(" line ") && detail.contains(" column "),
+                "{excerpt}: {detail}"
+            );
         } else {
-            assert!(!answer.pointers().is_empty(), "{shown}: {problem}");
+            assert!(!response.pointers().is_empty(), "{excerpt}: {problem}");
         }
-        assert!(detail.len() < 400, "{shown}: the detail does not echo the body");
+        assert!(detail.len() < 400, "{excerpt}: the detail does not echo the body");
     }
-    let answer = server
+    let response = server
         .call("PUT", A, &[("Content-Type", "application/json")], b"{\"value\":\n \"\xff\"}")
         .await;
-    let problem = answer.problem(400, "bad-json");
+    let problem = response.problem(400, "bad-json");
     assert!(problem["detail"].as_str().unwrap().contains("line 2 column 3"), "{problem}");
     let many = server
         .put_json(A, &json!({"value": 1, "ttl": "x", "encoding": 5, "b": 1, "c": 2}).to_string())
         .await;
     many.problem(400, "bad-body");
     assert_eq!(many.pointers().len(), 4, "{}", many.text());
-    assert_eq!(server.everything().await, before);
+    assert_eq!(server.list_all().await, before);
 }
 
 #[tokio::test]
-async fn bad_parameters_of_one_key_are_refused() {
+async fn invalid_single_key_parameters_are_rejected() {
     let server = Server::start().await;
     server.put(A, "kept").await;
-    let before = server.everything().await;
+    let before = server.list_all().await;
     for (method, query) in [
         ("GET", "raw=1"),
         ("GET", "raw"),
@@ -156,18 +159,18 @@ async fn bad_parameters_of_one_key_are_refused() {
         .call("PUT", A, &[("Content-Range", "bytes 0-0/2")], b"x")
         .await
         .problem(400, "bad-request");
-    let coded = server.call("PUT", A, &[("Content-Encoding", "gzip")], b"x").await;
-    coded.problem(415, "unsupported-media-type");
+    let encoded = server.call("PUT", A, &[("Content-Encoding", "gzip")], b"x").await;
+    encoded.problem(415, "unsupported-media-type");
     assert_eq!(
-        coded.header("accept-encoding"),
+        encoded.header("accept-encoding"),
         Some("identity"),
         "what to send in place of it (RFC 9110, 15.5.16)"
     );
-    assert_eq!(server.everything().await, before);
+    assert_eq!(server.list_all().await, before);
 }
 
 #[tokio::test]
-async fn unknown_paths_and_methods_are_refused() {
+async fn unknown_paths_and_methods_are_rejected() {
     let server = Server::start().await;
     for path in [
         "/nothing",
@@ -193,25 +196,25 @@ async fn unknown_paths_and_methods_are_refused() {
         ("DELETE", "/kv-store/v1/health/", "GET, HEAD"),
         ("POST", "/metrics", "GET, HEAD"),
     ] {
-        let answer = server.call(method, path, &[], b"").await;
-        answer.problem(405, "method-not-allowed");
-        assert_eq!(answer.header("allow"), Some(allow), "{method} {path}");
+        let response = server.call(method, path, &[], b"").await;
+        response.problem(405, "method-not-allowed");
+        assert_eq!(response.header("allow"), Some(allow), "{method} {path}");
     }
 }
 
 #[tokio::test]
-async fn bodies_over_the_limits_are_refused_by_name() {
+async fn oversized_body_error_names_the_limit() {
     let limits = Limits { value_bytes_max: 1_000, body_bytes_max: 5_000, ..Limits::default() };
     let server = Server::with(Setup { limits, ..Setup::default() }).await;
     let chunked = |path: &str, media: &str, size: usize| {
-        let head = format!(
+        let headers = format!(
             "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {media}\r\nTransfer-Encoding: chunked\r\n\r\n{size:x}\r\n"
         );
-        [head.as_bytes(), &vec![b'x'; size], b"\r\n0\r\n\r\n"].concat()
+        [headers.as_bytes(), &vec![b'x'; size], b"\r\n0\r\n\r\n"].concat()
     };
-    let over = vec![b'x'; 1_001];
-    for (answer, name) in [
-        (server.call("PUT", A, &[], &over).await, "max_value_bytes"),
+    let oversized = vec![b'x'; 1_001];
+    for (response, name) in [
+        (server.call("PUT", A, &[], &oversized).await, "max_value_bytes"),
         (server.raw(&chunked(A, "text/plain", 1_001)).await, "max_value_bytes"),
         (
             server.put_json(A, &json!({"value": "x".repeat(1_001)}).to_string()).await,
@@ -225,36 +228,36 @@ async fn bodies_over_the_limits_are_refused_by_name() {
         (server.post_json("/kv-store/v1/kv/batch/", &" ".repeat(5_001)).await, "max_body_bytes"),
         (server.post_json("/kv-store/v1/read/", &" ".repeat(5_001)).await, "max_body_bytes"),
     ] {
-        answer.problem(413, "too-large");
-        assert!(answer.text().contains(name), "{name} in {}", answer.text());
+        response.problem(413, "too-large");
+        assert!(response.text().contains(name), "{name} in {}", response.text());
     }
     let batch =
         json!({"items": [{"key": "b", "value": "1"}, {"key": "c", "value": "x".repeat(1_001)}]})
             .to_string();
-    let answer = server.post_json("/kv-store/v1/kv/batch/", &batch).await;
-    answer.problem(413, "too-large");
-    assert_eq!(answer.pointers(), ["/items/1/value"]);
+    let response = server.post_json("/kv-store/v1/kv/batch/", &batch).await;
+    response.problem(413, "too-large");
+    assert_eq!(response.pointers(), ["/items/1/value"]);
     let huge = server.raw(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000000\r\n\r\n").await;
     huge.problem(413, "too-large");
     assert_eq!(huge.header("connection"), Some("close"), "the rest is not read");
-    assert_eq!(server.everything().await["count"], 0);
-    assert_eq!(server.call("PUT", A, &[], &over[..1_000]).await.status, 201);
+    assert_eq!(server.list_all().await["count"], 0);
+    assert_eq!(server.call("PUT", A, &[], &oversized[..1_000]).await.status, 201);
     assert_eq!(server.raw(&chunked(A, "text/plain", 1_000)).await.status, 200);
     assert_eq!(server.budget.used(), 0);
 }
 
 #[tokio::test]
-async fn a_refused_body_does_not_harm_the_next_request() {
+async fn rejected_body_does_not_affect_the_next_request() {
     let server = Server::start().await;
     let mut connection = server.connect().await;
     connection.send(&request("PUT", "/kv-store/v1/kv/%zz/", &[], b"small body")).await;
-    connection.answer("PUT").await.problem(400, "bad-key");
+    connection.response("PUT").await.problem(400, "bad-key");
     connection.send(&request("GET", "/livez", &[], b"")).await;
-    assert_eq!(connection.answer("GET").await.text(), "ok\n");
+    assert_eq!(connection.response("GET").await.text(), "ok\n");
 }
 
 #[tokio::test]
-async fn a_detail_ends_with_one_full_stop() {
+async fn problem_detail_ends_with_a_single_period() {
     let server = Server::start().await;
     for value in ["é", "a", "iVBORw0KGgo"] {
         let body = format!("{{\"value\": \"{value}\", \"encoding\": \"base64\"}}");

@@ -7,21 +7,21 @@ use crate::support::Server;
 const BATCH: &str = "/kv-store/v1/kv/batch/";
 
 #[tokio::test]
-async fn a_batch_stores_all_its_items_in_order() {
+async fn batch_stores_all_items_and_returns_them_in_order() {
     let server = Server::start().await;
     let body = json!({"items": [
         {"key": "b", "value": "2", "ttl": 10},
         {"key": "a", "value": "AP8=", "encoding": "base64"},
         {"key": "c", "value": "", "if_none_match": "*"},
     ]});
-    let answer = server.post_json(BATCH, &body.to_string()).await;
+    let response = server.post_json(BATCH, &body.to_string()).await;
     assert_eq!(
-        (answer.status, answer.header("cache-control")),
+        (response.status, response.header("cache-control")),
         (200, Some("no-store")),
         "{}",
-        answer.text()
+        response.text()
     );
-    let entries = answer.json();
+    let entries = response.json();
     let keys: Vec<_> =
         entries.as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap()).collect();
     assert_eq!(keys, ["b", "a", "c"]);
@@ -50,9 +50,9 @@ async fn a_batch_stores_all_its_items_in_order() {
 }
 
 #[tokio::test]
-async fn conditions_of_items_are_numbers_or_etags() {
+async fn item_conditions_accept_revisions_and_etags() {
     let server = Server::start().await;
-    for form in [
+    for to_condition in [
         |revision: u64| json!(revision),
         |revision| json!(format!("\"{revision}\"")),
         |revision| json!(format!("{revision}")),
@@ -62,20 +62,21 @@ async fn conditions_of_items_are_numbers_or_etags() {
         let revision =
             server.put("/kv-store/v1/kv/a/", "x").await.json()["revision"].as_u64().unwrap();
         let body =
-            json!({"items": [{"key": "a", "value": "y", "if_match": form(revision)}]}).to_string();
+            json!({"items": [{"key": "a", "value": "y", "if_match": to_condition(revision)}]})
+                .to_string();
         assert_eq!(server.post_json(BATCH, &body).await.status, 200, "{body}");
     }
-    let before = server.everything().await;
+    let before = server.list_all().await;
     let body = json!({"items": [
         {"key": "new", "value": "1"},
         {"key": "a", "value": "1", "if_match": 1},
         {"key": "none", "value": "1", "if_match": "*"},
         {"key": "a2", "value": "1", "if_none_match": "*"},
     ]});
-    let answer = server.post_json(BATCH, &body.to_string()).await;
-    answer.problem(412, "precondition-failed");
-    assert_eq!(answer.pointers(), ["/items/1", "/items/2"]);
-    let details = answer.json()["errors"].clone();
+    let response = server.post_json(BATCH, &body.to_string()).await;
+    response.problem(412, "precondition-failed");
+    assert_eq!(response.pointers(), ["/items/1", "/items/2"]);
+    let details = response.json()["errors"].clone();
     assert!(
         details[0]["detail"]
             .as_str()
@@ -83,17 +84,17 @@ async fn conditions_of_items_are_numbers_or_etags() {
             .contains(&before["results"][0]["revision"].to_string()),
         "{details}"
     );
-    assert_eq!(server.everything().await, before);
+    assert_eq!(server.list_all().await, before);
 }
 
 #[tokio::test]
-async fn an_idempotent_batch_is_single() {
+async fn batch_with_idempotency_key_is_applied_once() {
     let server = Server::start().await;
     let headers = [("Idempotency-Key", "b-1"), ("Content-Type", "application/json")];
     let body = br#"{"items": [{"key": "a", "value": "1"}, {"key": "b", "value": "2"}]}"#;
-    let spelled_otherwise = br#"{"items":[{"value":"\u0031","key":"a"},{"key":"b","value":"2"}]}"#;
+    let reformatted = br#"{"items":[{"value":"\u0031","key":"a"},{"key":"b","value":"2"}]}"#;
     let first = server.call("POST", BATCH, &headers, body).await;
-    let second = server.call("POST", BATCH, &headers, spelled_otherwise).await;
+    let second = server.call("POST", BATCH, &headers, reformatted).await;
     assert_eq!((second.status, second.json()), (200, first.json()), "{}", second.text());
     assert_eq!(second.header("idempotency-replayed"), Some("true"));
     let other = br#"{"items": [{"key": "a", "value": "1"}]}"#;
@@ -101,10 +102,10 @@ async fn an_idempotent_batch_is_single() {
 }
 
 #[tokio::test]
-async fn every_fault_of_a_batch_is_reported_and_nothing_is_written() {
+async fn invalid_batch_reports_every_error_and_writes_nothing() {
     let server = Server::start().await;
     server.put("/kv-store/v1/kv/kept/", "x").await;
-    let before = server.everything().await;
+    let before = server.list_all().await;
     let body = r#"{"items": [
         {"key": "ok", "value": "1"},
         {"key": "", "value": "1"},
@@ -126,9 +127,9 @@ async fn every_fault_of_a_batch_is_reported_and_nothing_is_written() {
         {"key": "ok", "value": "1"},
         {"key": "o", "value": "1", "if_match": true}
     ]}"#;
-    let answer = server.post_json(BATCH, body).await;
-    let problem = answer.problem(400, "bad-body");
-    let wanted = [
+    let response = server.post_json(BATCH, body).await;
+    let problem = response.problem(400, "bad-body");
+    let expected = [
         "/items/1/key",
         "/items/2/value",
         "/items/3/ttl",
@@ -148,56 +149,56 @@ async fn every_fault_of_a_batch_is_reported_and_nothing_is_written() {
         "/items/17/key",
         "/items/18/if_match",
     ];
-    let mut found = answer.pointers();
+    let mut found = response.pointers();
     found.sort();
-    let mut wanted: Vec<_> = wanted.into();
-    wanted.sort_unstable();
-    assert_eq!(found, wanted, "{problem:#}");
+    let mut expected: Vec<_> = expected.into();
+    expected.sort_unstable();
+    assert_eq!(found, expected, "{problem:#}");
     let duplicate = problem["errors"]
         .as_array()
         .unwrap()
         .iter()
-        .find(|fault| fault["pointer"] == "/items/17/key")
+        .find(|error| error["pointer"] == "/items/17/key")
         .unwrap();
     let detail = duplicate["detail"].as_str().unwrap();
     assert!(
         detail.contains("\"ok\"") && detail.contains("/items/0"),
         "the key and both positions are named: {detail}"
     );
-    assert_eq!(server.everything().await, before);
+    assert_eq!(server.list_all().await, before);
 }
 
 #[tokio::test]
-async fn sizes_of_a_batch_are_bounded() {
+async fn batch_size_is_limited() {
     let server = Server::start().await;
-    let of = |count: usize| {
+    let batch_of = |count: usize| {
         json!({"items": (0..count).map(|at| json!({"key": format!("k{at:05}"), "value": "v"})).collect::<Vec<_>>()}).to_string()
     };
-    server.post_json(BATCH, &of(0)).await.problem(400, "bad-body");
-    let long = server.post_json(BATCH, &of(10_001)).await;
+    server.post_json(BATCH, &batch_of(0)).await.problem(400, "bad-body");
+    let long = server.post_json(BATCH, &batch_of(10_001)).await;
     long.problem(400, "bad-body");
     assert_eq!(long.pointers(), ["/items"]);
     assert!(long.text().contains("10001") && long.text().contains("10000"), "{}", long.text());
     let millions = format!("{{\"items\": [{}{{}}]}}", "{},".repeat(1_000_000));
     server.post_json(BATCH, &millions).await.problem(400, "bad-body");
-    let mut last_is_bad: Value = serde_json::from_str(&of(10_000)).unwrap();
+    let mut last_is_bad: Value = serde_json::from_str(&batch_of(10_000)).unwrap();
     last_is_bad["items"][9_999]["ttl"] = json!(-1);
-    let answer = server.post_json(BATCH, &last_is_bad.to_string()).await;
-    answer.problem(400, "bad-body");
-    assert_eq!(answer.pointers(), ["/items/9999/ttl"]);
-    let all_bad = of(10_000).replace("\"v\"", r#"{"a": 1, "a": 2}"#);
-    let answer = server.post_json(BATCH, &all_bad).await;
-    let problem = answer.problem(400, "bad-body");
-    assert_eq!(answer.pointers().len(), 100, "errors are bounded");
+    let response = server.post_json(BATCH, &last_is_bad.to_string()).await;
+    response.problem(400, "bad-body");
+    assert_eq!(response.pointers(), ["/items/9999/ttl"]);
+    let all_bad = batch_of(10_000).replace("\"v\"", r#"{"a": 1, "a": 2}"#);
+    let response = server.post_json(BATCH, &all_bad).await;
+    let problem = response.problem(400, "bad-body");
+    assert_eq!(response.pointers().len(), 100, "errors are bounded");
     assert!(problem["detail"].as_str().unwrap().contains("10000 faults"), "{problem}");
-    assert_eq!(server.everything().await["count"], 0, "nothing was written");
-    let answer = server.post_json(BATCH, &of(10_000)).await;
-    assert_eq!((answer.status, answer.json().as_array().map(Vec::len)), (200, Some(10_000)));
-    assert_eq!(server.everything().await["count"], 10_000);
+    assert_eq!(server.list_all().await["count"], 0, "nothing was written");
+    let response = server.post_json(BATCH, &batch_of(10_000)).await;
+    assert_eq!((response.status, response.json().as_array().map(Vec::len)), (200, Some(10_000)));
+    assert_eq!(server.list_all().await["count"], 10_000);
 }
 
 #[tokio::test]
-async fn a_batch_takes_no_condition_headers_and_no_other_media_type() {
+async fn batch_rejects_conditional_headers_and_non_json_bodies() {
     let server = Server::start().await;
     let body = br#"{"items": [{"key": "a", "value": "1"}]}"#;
     for name in [
@@ -227,7 +228,7 @@ async fn a_batch_takes_no_condition_headers_and_no_other_media_type() {
         .post_json("/kv-store/v1/kv/batch/?limit=1", r#"{"items": []}"#)
         .await
         .problem(400, "bad-query");
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
     assert_eq!(
         server
             .call("POST", BATCH, &[("Content-Type", "application/x-www-form-urlencoded")], body)
@@ -238,7 +239,7 @@ async fn a_batch_takes_no_condition_headers_and_no_other_media_type() {
 }
 
 #[tokio::test]
-async fn a_batch_puts_deletes_and_checks() {
+async fn batch_supports_puts_deletes_and_checks() {
     let server = Server::start().await;
     server.put("/kv-store/v1/kv/old/", "1").await;
     let lock = server.put("/kv-store/v1/kv/lock/", "mine").await.json();
@@ -248,32 +249,32 @@ async fn a_batch_puts_deletes_and_checks() {
             { "key": "lock", "check": true, "if_match": revision },
         ] })
     };
-    let done = server
+    let results = server
         .post_json("/kv-store/v1/kv/batch/", &batch(&lock["revision"]).to_string())
         .await
         .json();
-    assert_eq!(done[0]["value"], json!({ "a": 1 }), "{done}");
+    assert_eq!(results[0]["value"], json!({ "a": 1 }), "{results}");
     let others = [
         json!({ "key": "old", "deleted": true }),
         json!({ "key": "none", "deleted": false }),
         json!({ "key": "lock", "checked": true }),
     ];
-    assert_eq!(done.as_array().unwrap()[1..], others);
+    assert_eq!(results.as_array().unwrap()[1..], others);
     assert_eq!(server.get("/kv-store/v1/kv/lock/").await.json(), lock, "a check changes nothing");
-    let refused = server.post_json("/kv-store/v1/kv/batch/", &batch(&json!(1)).to_string()).await;
-    refused.problem(412, "precondition-failed");
-    assert_eq!(refused.pointers(), ["/items/3"]);
+    let rejected = server.post_json("/kv-store/v1/kv/batch/", &batch(&json!(1)).to_string()).await;
+    rejected.problem(412, "precondition-failed");
+    assert_eq!(rejected.pointers(), ["/items/3"]);
 
-    let idle = r#"{"items": [{"key": "none", "delete": true}]}"#;
+    let no_op = r#"{"items": [{"key": "none", "delete": true}]}"#;
     let headers = [("Content-Type", "application/json"), ("Prefer", "return=minimal")];
     assert_eq!(
-        server.call("POST", "/kv-store/v1/kv/batch/", &headers, idle.as_bytes()).await.json(),
+        server.call("POST", "/kv-store/v1/kv/batch/", &headers, no_op.as_bytes()).await.json(),
         json!({ "count": 1 })
     );
 }
 
 #[tokio::test]
-async fn an_item_is_one_of_a_value_a_delete_and_a_check() {
+async fn item_must_have_exactly_one_operation() {
     let server = Server::start().await;
     for (item, pointer) in [
         (r#"{"key": "a"}"#, "/items/0"),
@@ -287,10 +288,10 @@ async fn an_item_is_one_of_a_value_a_delete_and_a_check() {
             "/items/0/encoding",
         ),
     ] {
-        let refused =
+        let rejected =
             server.post_json("/kv-store/v1/kv/batch/", &format!(r#"{{"items": [{item}]}}"#)).await;
-        refused.problem(400, "bad-body");
-        assert_eq!(refused.pointers(), [pointer], "{item}");
+        rejected.problem(400, "bad-body");
+        assert_eq!(rejected.pointers(), [pointer], "{item}");
     }
     // Generated clients send what is not set.
     let unset = r#"{"items": [{"key": "b", "value": "1", "delete": false, "check": false}]}"#;
@@ -307,7 +308,7 @@ async fn an_item_is_one_of_a_value_a_delete_and_a_check() {
 }
 
 #[tokio::test]
-async fn a_repeated_delete_of_nothing_deletes_nothing_later() {
+async fn replayed_delete_of_missing_key_does_not_delete_new_value() {
     let server = Server::start().await;
     let once = [("Idempotency-Key", "once")];
     server.call("DELETE", "/kv-store/v1/kv/a/", &once, b"").await.problem(404, "key-not-found");
@@ -319,32 +320,37 @@ async fn a_repeated_delete_of_nothing_deletes_nothing_later() {
 }
 
 #[tokio::test]
-async fn a_batch_counts_and_merges_all_or_nothing() {
+async fn batch_applies_increments_and_merges_atomically() {
     let server = Server::start().await;
     let items = r#"{"items": [
         {"key": "stock", "increment": -2, "if_match": "*"}, {"key": "order", "merge": {"state": "paid", "due": null}, "ttl": 60},
         {"key": "today", "increment": 1, "initial_ttl": 60}, {"key": "note", "value": "x"}
     ]}"#;
     server.put_json("/kv-store/v1/kv/stock/", r#"{"value": "10"}"#).await;
-    let refused = server.post_json(BATCH, items).await;
-    refused.problem(409, "patch-does-not-fit");
-    assert_eq!(refused.pointers(), ["/items/1"], "the absent order is named");
-    assert_eq!(server.everything().await["count"], 1, "nothing was written");
+    let rejected = server.post_json(BATCH, items).await;
+    rejected.problem(409, "patch-does-not-fit");
+    assert_eq!(rejected.pointers(), ["/items/1"], "the absent order is named");
+    assert_eq!(server.list_all().await["count"], 1, "nothing was written");
 
     server.put_json("/kv-store/v1/kv/order/", r#"{"value": {"sum": 1.10, "due": 1}}"#).await;
     let once = [("Idempotency-Key", "once"), ("Content-Type", "application/json")];
-    let done = server.call("POST", BATCH, &once, items.as_bytes()).await;
-    assert!(done.text().contains(r#""value":{"sum":1.10,"state":"paid"}"#), "{}", done.text());
-    let done = done.json();
-    assert_eq!((&done[0]["value"], &done[2]["value"]), (&json!("8"), &json!(1)));
+    let results = server.call("POST", BATCH, &once, items.as_bytes()).await;
     assert!(
-        done[1]["expires_at"].is_string() && done[1]["expires_at"] == done[2]["expires_at"],
-        "{done}"
+        results.text().contains(r#""value":{"sum":1.10,"state":"paid"}"#),
+        "{}",
+        results.text()
+    );
+    let results = results.json();
+    assert_eq!((&results[0]["value"], &results[2]["value"]), (&json!("8"), &json!(1)));
+    assert!(
+        results[1]["expires_at"].is_string()
+            && results[1]["expires_at"] == results[2]["expires_at"],
+        "{results}"
     );
     let again = server.call("POST", BATCH, &once, items.as_bytes()).await.json();
     assert_eq!(
         (&again[0], again[1].get("value"), &again[2]),
-        (&done[0], None, &done[2]),
+        (&results[0], None, &results[2]),
         "a repeat has the numbers"
     );
     assert_eq!(
@@ -355,7 +361,7 @@ async fn a_batch_counts_and_merges_all_or_nothing() {
 }
 
 #[tokio::test]
-async fn a_patch_in_a_batch_has_the_rules_of_a_patch() {
+async fn batch_patches_are_validated_like_single_patches() {
     let server = Server::start().await;
     for (item, pointer) in [
         (r#"{"key": "a", "increment": 1, "value": 1}"#, "/items/0"),
@@ -369,8 +375,8 @@ async fn a_patch_in_a_batch_has_the_rules_of_a_patch() {
         (r#"{"key": "a", "value": 1, "initial_ttl": 1}"#, "/items/0/initial_ttl"),
         (r#"{"key": "a", "value": "1", "ttl": null}"#, "/items/0/ttl"),
     ] {
-        let refused = server.post_json(BATCH, &format!(r#"{{"items": [{item}]}}"#)).await;
-        refused.problem(400, "bad-body");
-        assert_eq!(refused.pointers(), [pointer], "{item}");
+        let rejected = server.post_json(BATCH, &format!(r#"{{"items": [{item}]}}"#)).await;
+        rejected.problem(400, "bad-body");
+        assert_eq!(rejected.pointers(), [pointer], "{item}");
     }
 }

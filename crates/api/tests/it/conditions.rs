@@ -5,11 +5,11 @@ use crate::support::Server;
 const A: &str = "/kv-store/v1/kv/a/";
 
 #[tokio::test]
-async fn if_match_lets_only_the_named_revision_be_replaced() {
+async fn if_match_replaces_only_the_given_revision() {
     let server = Server::start().await;
-    let absent = server.call("PUT", A, &[("If-Match", "\"1\"")], b"x").await;
-    absent.problem(412, "precondition-failed");
-    assert_eq!((absent.header("etag"), absent.header("kv-key")), (None, Some("a")));
+    let missing = server.call("PUT", A, &[("If-Match", "\"1\"")], b"x").await;
+    missing.problem(412, "precondition-failed");
+    assert_eq!((missing.header("etag"), missing.header("kv-key")), (None, Some("a")));
     server.call("PUT", A, &[("If-Match", "*")], b"x").await.problem(412, "precondition-failed");
     let tag = server.put(A, "1").await.header("etag").unwrap().to_owned();
     let second = server.call("PUT", A, &[("If-Match", &tag)], b"2").await;
@@ -43,10 +43,10 @@ async fn if_none_match_star_creates_once() {
 }
 
 #[tokio::test]
-async fn conditions_that_cannot_be_held_are_refused_and_nothing_changes() {
+async fn unsupported_conditions_are_rejected_without_changes() {
     let server = Server::start().await;
     server.put(A, "kept").await;
-    let before = server.everything().await;
+    let before = server.list_all().await;
     for headers in [
         &[("If-Match", "\"1\""), ("If-None-Match", "*")][..],
         &[("If-Match", "\"1\""), ("If-Match", "\"1\"")],
@@ -61,11 +61,11 @@ async fn conditions_that_cannot_be_held_are_refused_and_nothing_changes() {
         &[("If", "1 2"), ("If-Schedule-Tag-Match", "\"1\"")],
     ] {
         for method in ["PUT", "DELETE"] {
-            let answer = server.call(method, A, headers, b"x").await;
-            answer.problem(400, "bad-condition");
+            let response = server.call(method, A, headers, b"x").await;
+            response.problem(400, "bad-condition");
         }
     }
-    assert_eq!(server.everything().await, before);
+    assert_eq!(server.list_all().await, before);
     let ignored = [("If-Modified-Since", "Sun, 22 Nov 2026 21:00:00 GMT"), ("If-Range", "x")];
     assert_eq!(
         server.call("PUT", A, &ignored, b"x").await.status,
@@ -75,22 +75,22 @@ async fn conditions_that_cannot_be_held_are_refused_and_nothing_changes() {
 }
 
 #[tokio::test]
-async fn a_reader_that_has_the_state_gets_304() {
+async fn read_with_current_etag_returns_304() {
     let server = Server::start().await;
     let tag = server.put(A, "x").await.header("etag").unwrap().to_owned();
     for sent in [tag.clone(), format!("W/{tag}"), format!("\"0\", {tag}"), "*".to_owned()] {
         for method in ["GET", "HEAD"] {
-            let answer = server.call(method, A, &[("If-None-Match", &sent)], b"").await;
+            let response = server.call(method, A, &[("If-None-Match", &sent)], b"").await;
             assert_eq!(
-                (answer.status, answer.header("etag")),
+                (response.status, response.header("etag")),
                 (304, Some(&*tag)),
                 "{method} If-None-Match: {sent}"
             );
             assert_eq!(
-                (answer.header("vary"), answer.header("cache-control")),
+                (response.header("vary"), response.header("cache-control")),
                 (Some("Accept"), Some("no-cache"))
             );
-            assert_eq!(answer.header("content-length"), None);
+            assert_eq!(response.header("content-length"), None);
         }
     }
     for sent in ["\"0\"", "\"x\"", "nonsense"] {
@@ -107,7 +107,7 @@ async fn a_reader_that_has_the_state_gets_304() {
 
 /// It was passed over, and the write of somebody else was lost.
 #[tokio::test]
-async fn a_write_holds_if_unmodified_since() {
+async fn writes_honor_if_unmodified_since() {
     let server = Server::start().await;
     let [before, then] = ["Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT"]
         .map(|date| [("If-Unmodified-Since", date)]);
@@ -121,9 +121,9 @@ async fn a_write_holds_if_unmodified_since() {
     for (method, headers) in [("PUT", &before[..]), ("DELETE", &before), ("PATCH", &merge)] {
         server.call(method, A, headers, b"{}").await.problem(412, "precondition-failed");
     }
-    let beside_a_tag = [before[0], ("If-Match", "*")];
+    let with_etag = [before[0], ("If-Match", "*")];
     assert_eq!(
-        server.call("PUT", A, &beside_a_tag, b"2").await.status,
+        server.call("PUT", A, &with_etag, b"2").await.status,
         200,
         "an ETag goes before a date"
     );
@@ -133,14 +133,14 @@ async fn a_write_holds_if_unmodified_since() {
 
 /// nginx, Apache and others change ETags where they compress an answer, and every conditional write behind them failed.
 #[tokio::test]
-async fn etags_that_a_proxy_changed_name_the_same_state() {
+async fn etags_rewritten_by_a_proxy_still_match() {
     let server = Server::start().await;
-    for changed in ["W/\"N\"", "\"N-gzip\"", "W/\"N-br\"", "\"N--gzip\""] {
-        for (path, form) in [(A.to_owned(), ""), (format!("{A}?raw=true"), "-raw")] {
+    for rewritten in ["W/\"N\"", "\"N-gzip\"", "W/\"N-br\"", "\"N--gzip\""] {
+        for (path, suffix) in [(A.to_owned(), ""), (format!("{A}?raw=true"), "-raw")] {
             let revision = server.put(A, "x").await.json()["revision"].to_string();
             let raw = server.get(&format!("{A}?raw=true")).await;
             assert_eq!(raw.header("kv-revision"), Some(&*revision), "it has no quotes to change");
-            let sent = changed.replace('N', &format!("{revision}{form}"));
+            let sent = rewritten.replace('N', &format!("{revision}{suffix}"));
             assert_eq!(
                 server.call("GET", &path, &[("If-None-Match", &sent)], b"").await.status,
                 304,
@@ -165,12 +165,12 @@ async fn etags_that_a_proxy_changed_name_the_same_state() {
 }
 
 #[tokio::test]
-async fn reads_evaluate_all_conditions_in_their_order() {
+async fn reads_evaluate_preconditions_in_rfc_order() {
     let server = Server::start().await;
     let tag = server.put(A, "x").await.header("etag").unwrap().to_owned();
     let tag = tag.as_str();
     let (before, then) = ("Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT");
-    let table: [(&[(&str, &str)], u16); 14] = [
+    let cases: [(&[(&str, &str)], u16); 14] = [
         (&[("If-Match", "\"0\"")], 412),
         (&[("If-Match", "nonsense")], 412),
         (&[("If-Match", tag)], 200),
@@ -186,7 +186,7 @@ async fn reads_evaluate_all_conditions_in_their_order() {
         (&[("If-Match", "\"0\""), ("If-None-Match", tag)], 412),
         (&[("If-Match", tag), ("If-None-Match", tag)], 304),
     ];
-    for (headers, status) in table {
+    for (headers, status) in cases {
         for method in ["GET", "HEAD"] {
             assert_eq!(
                 server.call(method, A, headers, b"").await.status,
@@ -195,8 +195,8 @@ async fn reads_evaluate_all_conditions_in_their_order() {
             );
         }
     }
-    let absent = server.call("GET", "/kv-store/v1/kv/none/", &[("If-Match", "*")], b"").await;
-    absent.problem(404, "key-not-found");
+    let missing = server.call("GET", "/kv-store/v1/kv/none/", &[("If-Match", "*")], b"").await;
+    missing.problem(404, "key-not-found");
     let page = server.call("GET", "/kv-store/admin/", &[("If-Match", "\"0\"")], b"").await;
     page.problem(412, "precondition-failed");
 }

@@ -9,11 +9,11 @@ use serde_json::Value;
 use crate::support::{Server, Setup};
 
 #[tokio::test]
-async fn health_has_the_form_of_the_contract() {
+async fn health_response_matches_the_documented_format() {
     let server = Server::start().await;
-    let answer = server.get("/kv-store/v1/health/").await;
-    assert_eq!(answer.status, 200);
-    let health = answer.json();
+    let response = server.get("/kv-store/v1/health/").await;
+    assert_eq!(response.status, 200);
+    let health = response.json();
     assert_eq!(health["status"], "healthy");
     let cluster = &health["cluster"];
     assert_eq!(
@@ -44,9 +44,9 @@ async fn metrics_count_operations_by_status() {
     server.put("/kv-store/v1/kv/m/", "x").await;
     server.get("/kv-store/v1/kv/m/").await;
     server.get("/kv-store/v1/kv/m-none/").await;
-    let answer = server.get("/metrics").await;
-    assert!(answer.header("content-type").unwrap().starts_with("text/plain"));
-    let text = answer.text();
+    let response = server.get("/metrics").await;
+    assert!(response.header("content-type").unwrap().starts_with("text/plain"));
+    let text = response.text();
     for line in [
         "kvstore_requests_total{operation=\"put_value\",status=\"201\"}",
         "kvstore_requests_total{operation=\"read_value\",status=\"200\"}",
@@ -64,13 +64,13 @@ async fn metrics_count_operations_by_status() {
 }
 
 #[tokio::test]
-async fn the_document_is_the_reviewed_one() {
+async fn openapi_document_matches_the_snapshot() {
     let server = Server::start().await;
-    let answer = server.get("/kv-store/schema/").await;
-    assert_eq!(answer.header("content-type"), Some("application/json"));
-    let document = answer.json();
+    let response = server.get("/kv-store/schema/").await;
+    assert_eq!(response.header("content-type"), Some("application/json"));
+    let document = response.json();
     assert_eq!(document["openapi"], "3.1.0");
-    insta::with_settings!({ omit_expression => true }, { insta::assert_snapshot!("openapi", answer.text()) });
+    insta::with_settings!({ omit_expression => true }, { insta::assert_snapshot!("openapi", response.text()) });
     for accept in ["application/yaml", "text/yaml", "application/json;q=0.5, application/yaml"] {
         let yaml = server.call("GET", "/kv-store/schema", &[("Accept", accept)], b"").await;
         assert_eq!(yaml.header("content-type"), Some("application/yaml"), "Accept: {accept}");
@@ -79,7 +79,7 @@ async fn the_document_is_the_reviewed_one() {
 }
 
 #[tokio::test]
-async fn cors_is_off_unless_it_is_set() {
+async fn cors_is_disabled_by_default() {
     let origin = [("Origin", "https://app.example")];
     let server = Server::start().await;
     assert_eq!(
@@ -89,32 +89,36 @@ async fn cors_is_off_unless_it_is_set() {
     let api =
         ApiOptions { cors_origins: vec!["https://app.example".into()], ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
-    let answer = server.call("GET", "/livez", &origin, b"").await;
-    assert_eq!(answer.header("access-control-allow-origin"), Some("https://app.example"));
-    assert!(answer.header("access-control-expose-headers").unwrap().contains("etag"));
+    let response = server.call("GET", "/livez", &origin, b"").await;
+    assert_eq!(response.header("access-control-allow-origin"), Some("https://app.example"));
+    assert!(response.header("access-control-expose-headers").unwrap().contains("etag"));
     let preflight = [
         ("Origin", "https://app.example"),
         ("Access-Control-Request-Method", "PUT"),
         ("Access-Control-Request-Headers", "if-match"),
     ];
-    let answer = server.call("OPTIONS", "/kv-store/v1/kv/a/", &preflight, b"").await;
-    assert_eq!(answer.status, 200);
-    assert!(answer.header("access-control-allow-methods").unwrap().contains("PUT"));
+    let response = server.call("OPTIONS", "/kv-store/v1/kv/a/", &preflight, b"").await;
+    assert_eq!(response.status, 200);
+    assert!(response.header("access-control-allow-methods").unwrap().contains("PUT"));
     let other = server.call("GET", "/livez", &[("Origin", "https://evil.example")], b"").await;
     assert_eq!(other.header("access-control-allow-origin"), None);
 }
 
 /// A page could not resume its stream of changes: the browser sent no `Last-Event-ID`.
 #[tokio::test]
-async fn pages_of_allowed_origins_may_send_every_header_that_the_api_reads() {
+async fn cors_allows_every_header_that_the_api_reads() {
     let api =
         ApiOptions { cors_origins: vec!["https://app.example".into()], ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     let document = server.get("/kv-store/schema/").await.json();
     let preflight = [("Origin", "https://app.example"), ("Access-Control-Request-Method", "GET")];
-    let answer = server.call("OPTIONS", "/kv-store/v1/changes/", &preflight, b"").await;
-    let allowed: Vec<_> =
-        answer.header("access-control-allow-headers").unwrap().split(',').map(str::trim).collect();
+    let response = server.call("OPTIONS", "/kv-store/v1/changes/", &preflight, b"").await;
+    let allowed: Vec<_> = response
+        .header("access-control-allow-headers")
+        .unwrap()
+        .split(',')
+        .map(str::trim)
+        .collect();
     let mut seen = 0;
     for (name, operation) in operations(&document) {
         for parameter in operation["parameters"]
@@ -174,34 +178,34 @@ async fn every_body_in_the_document_has_an_example() {
     let document = server.get("/kv-store/schema/").await.json();
     let mut seen = 0;
     for (name, operation) in operations(&document) {
-        let answers = operation["responses"].as_object().unwrap();
-        let of_answers = answers
+        let responses = operation["responses"].as_object().unwrap();
+        let response_bodies = responses
             .iter()
             .map(|(status, response)| (status.as_str(), &resolved(&document, response)["content"]));
-        for (place, content) in
-            of_answers.chain([("request", &operation["requestBody"]["content"])])
+        for (location, content) in
+            response_bodies.chain([("request", &operation["requestBody"]["content"])])
         {
             for (media, content) in content.as_object().into_iter().flatten() {
                 seen += 1;
                 assert!(
-                    content["examples"].as_object().is_some_and(|shown| !shown.is_empty()),
-                    "{name}, {place}, {media}: no example"
+                    content["examples"].as_object().is_some_and(|example| !example.is_empty()),
+                    "{name}, {location}, {media}: no example"
                 );
-                for shown in content["examples"]
+                for example in content["examples"]
                     .as_object()
                     .unwrap()
                     .values()
                     .filter(|_| media == "application/problem+json")
                 {
                     assert_eq!(
-                        resolved(&document, shown)["value"]["status"].to_string(),
-                        place,
-                        "{name}: {shown}"
+                        resolved(&document, example)["value"]["status"].to_string(),
+                        location,
+                        "{name}: {example}"
                     );
                 }
             }
         }
-        let ok = answers
+        let ok = responses
             .iter()
             .find(|(status, _)| status.starts_with('2'))
             .map(|(_, response)| response);
@@ -229,14 +233,14 @@ async fn problems_are_described_once() {
                 problem.is_null() || problem["$ref"] == "#/components/schemas/Problem",
                 "{name}, {status}: {problem}"
             );
-            let is_open = operation["security"] == serde_json::json!([{}]);
-            assert!(status != "401" || !is_open, "{name} needs no token");
+            let is_public = operation["security"] == serde_json::json!([{}]);
+            assert!(status != "401" || !is_public, "{name} needs no token");
         }
     }
-    let told = document["info"]["description"].as_str().unwrap();
+    let introduction = document["info"]["description"].as_str().unwrap();
     for example in document["components"]["examples"].as_object().unwrap().values() {
         let slug = example["value"]["type"].as_str().unwrap();
-        assert!(told.contains(slug), "{slug} is not in the description");
+        assert!(introduction.contains(slug), "{slug} is not in the description");
     }
     assert!(
         !document["paths"].as_object().unwrap().keys().any(|path| path.contains('*')),
@@ -246,13 +250,13 @@ async fn problems_are_described_once() {
 
 /// What a batch, a page and a value look like in the document is what the server says, but for times.
 #[tokio::test]
-async fn examples_are_what_the_server_says() {
-    fn members(value: &Value) -> Value {
+async fn examples_match_real_responses() {
+    fn normalize(value: &Value) -> Value {
         match value {
             Value::Object(map) => {
-                map.iter().map(|(name, value)| (name.clone(), members(value))).collect()
+                map.iter().map(|(name, value)| (name.clone(), normalize(value))).collect()
             }
-            Value::Array(list) => list.iter().map(members).collect(),
+            Value::Array(list) => list.iter().map(normalize).collect(),
             Value::String(text) if text.starts_with("2026-11-22T2") => "a time".into(),
             Value::Number(_) => "a number".into(),
             other => other.clone(),
@@ -260,12 +264,12 @@ async fn examples_are_what_the_server_says() {
     }
     let server = Server::start().await;
     let document = server.get("/kv-store/schema/").await.json();
-    let examples = |method: &str, path: &str, place: &str| -> Value {
+    let examples = |method: &str, path: &str, location: &str| -> Value {
         let operation = &document["paths"][path][method];
-        let body = if place == "request" {
+        let body = if location == "request" {
             &operation["requestBody"]
         } else {
-            &operation["responses"][place]
+            &operation["responses"][location]
         };
         body["content"]["application/json"]["examples"].clone()
     };
@@ -273,18 +277,18 @@ async fn examples_are_what_the_server_says() {
 
     let (put, path) =
         (examples("put", "/kv-store/v1/kv/{key}/", "request"), "/kv-store/v1/kv/user:1/");
-    let answer = server.put_json(path, &text(&put["a_text"])).await;
-    let shown = examples("put", "/kv-store/v1/kv/{key}/", "201");
+    let response = server.put_json(path, &text(&put["a_text"])).await;
+    let example = examples("put", "/kv-store/v1/kv/{key}/", "201");
     assert_eq!(
-        (answer.status, members(&answer.json())),
-        (201, members(&shown["created"]["value"]))
+        (response.status, normalize(&response.json())),
+        (201, normalize(&example["created"]["value"]))
     );
     let read = examples("get", "/kv-store/v1/kv/{key}/", "200");
-    assert_eq!(members(&server.get(path).await.json()), members(&read["a_text"]["value"]));
+    assert_eq!(normalize(&server.get(path).await.json()), normalize(&read["a_text"]["value"]));
     assert_eq!(server.put_json("/kv-store/v1/kv/logo/", &text(&put["base64"])).await.status, 201);
     assert_eq!(
-        members(&server.get("/kv-store/v1/kv/logo/").await.json()),
-        members(&read["base64"]["value"])
+        normalize(&server.get("/kv-store/v1/kv/logo/").await.json()),
+        normalize(&read["base64"]["value"])
     );
     assert_eq!(
         server.put_json("/kv-store/v1/kv/user:2/", r#"{"value": "Grace"}"#).await.status,
@@ -296,20 +300,21 @@ async fn examples_are_what_the_server_says() {
         ("prefix=user&cursor=user:1", "last_page"),
         ("prefix=user&keys_only=true", "keys_only"),
     ] {
-        let answer = server.get(&format!("/kv-store/v1/kv/?{query}")).await;
-        assert_eq!(members(&answer.json()), members(&pages[name]["value"]), "{name}");
+        let response = server.get(&format!("/kv-store/v1/kv/?{query}")).await;
+        assert_eq!(normalize(&response.json()), normalize(&pages[name]["value"]), "{name}");
     }
     let batch = examples("post", "/kv-store/v1/kv/batch/", "request");
-    let answer = server.post_json("/kv-store/v1/kv/batch/", &text(&batch["a_batch"])).await;
+    let response = server.post_json("/kv-store/v1/kv/batch/", &text(&batch["a_batch"])).await;
     assert_eq!(
-        members(&answer.json()),
-        members(&examples("post", "/kv-store/v1/kv/batch/", "200")["entries"]["value"])
+        normalize(&response.json()),
+        normalize(&examples("post", "/kv-store/v1/kv/batch/", "200")["entries"]["value"])
     );
-    let asked = examples("post", "/kv-store/v1/read/", "request")["keys"]["value"].to_string();
-    assert_eq!(server.post_json("/kv-store/v1/read/", &asked).await.status, 200);
+    let read_request =
+        examples("post", "/kv-store/v1/read/", "request")["keys"]["value"].to_string();
+    assert_eq!(server.post_json("/kv-store/v1/read/", &read_request).await.status, 200);
     let health = server.get("/kv-store/v1/health/").await.json();
-    let shown = &examples("get", "/kv-store/v1/health/", "200")["healthy"]["value"];
-    assert_eq!(health["cluster"], shown["cluster"]);
+    let example = &examples("get", "/kv-store/v1/health/", "200")["healthy"]["value"];
+    assert_eq!(health["cluster"], example["cluster"]);
     let index = server.get("/").await.json();
     assert_eq!(index, examples("get", "/", "200")["paths"]["value"]);
 }
@@ -331,14 +336,14 @@ async fn every_tag_is_declared() {
 
 /// Swagger UI offers the first example of each operation, and both have the same key.
 #[tokio::test]
-async fn the_first_example_of_patch_fits_what_that_of_put_stores() {
+async fn first_patch_example_applies_to_the_first_put_example() {
     let server = Server::start().await;
     let document = server.get("/kv-store/schema/").await.json();
     for (method, status) in [("put", 201), ("patch", 200)] {
         let examples = &document["paths"]["/kv-store/v1/kv/{key}/"][method]["requestBody"]["content"]
             ["application/json"]["examples"];
         let body = examples.as_object().unwrap().values().next().unwrap()["value"].to_string();
-        let answer = server
+        let response = server
             .call(
                 &method.to_uppercase(),
                 "/kv-store/v1/kv/a/",
@@ -346,6 +351,6 @@ async fn the_first_example_of_patch_fits_what_that_of_put_stores() {
                 body.as_bytes(),
             )
             .await;
-        assert_eq!(answer.status, status, "{method} {body}: {}", answer.text());
+        assert_eq!(response.status, status, "{method} {body}: {}", response.text());
     }
 }

@@ -1,8 +1,8 @@
 //! The table from failures of the store to answers: every 5xx to a write says what became of it, and none tells what is inside.
 
-use kvstore_service::{Reason, Shortage, StoreError};
+use kvstore_service::{DiskShortage, Reason, StoreError};
 
-use crate::support::{Mode, Server};
+use crate::support::{Server, StoreMode};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
@@ -17,38 +17,38 @@ async fn each_failure_has_its_status_and_outcome() {
         (Reason::WriteQueueFull.into(), 503, "overloaded", "not_applied"),
         (Reason::DatabaseUnavailable.caused_by(secret()), 503, "unavailable", "not_applied"),
         (Reason::ShuttingDown.into(), 503, "unavailable", "not_applied"),
-        (Shortage::Space { floor_bytes: 5 }.into(), 507, "no-space", "not_applied"),
+        (DiskShortage::Space { min_free_bytes: 5 }.into(), 507, "no-space", "not_applied"),
         (Reason::DataDamaged.into(), 503, "unavailable", "not_applied"),
         (Reason::WriteStalled.outcome_unknown(secret()), 504, "outcome-unknown", "unknown"),
-        (StoreError::Damaged(secret()), 500, "internal", "not_applied"),
+        (StoreError::Corrupt(secret()), 500, "internal", "not_applied"),
         (StoreError::Read(secret()), 500, "internal", "not_applied"),
     ] {
-        server.store.set(Mode::Fails(error.clone()));
+        server.store.set(StoreMode::Fails(error.clone()));
         let batch = br#"{"items": [{"key": "a", "value": "1"}]}"#;
         for (method, path, body) in
             [("PUT", A, &b"x"[..]), ("DELETE", A, b""), ("POST", "/kv-store/v1/kv/batch/", batch)]
         {
-            let answer = server.call(method, path, &[], body).await;
-            let problem = answer.problem(status, slug);
+            let response = server.call(method, path, &[], body).await;
+            let problem = response.problem(status, slug);
             assert_eq!(problem["outcome"], outcome, "{method} with {error:?}");
-            let reason = if let StoreError::Refused(refusal) | StoreError::Unknown(refusal) = &error
-            {
-                Some(refusal.reason)
-            } else {
-                None
-            };
+            let reason =
+                if let StoreError::Rejected(rejection) | StoreError::Unknown(rejection) = &error {
+                    Some(rejection.reason)
+                } else {
+                    None
+                };
             assert_eq!(
                 problem["reason"].as_str(),
-                reason.map(Reason::word),
+                reason.map(Reason::code),
                 "{method} with {error:?}"
             );
             assert_eq!(
-                answer.header("retry-after").is_some(),
+                response.header("retry-after").is_some(),
                 status == 503,
                 "{method} with {error:?}"
             );
-            assert!(!answer.text().contains("secret"), "the cause is not sent: {problem}");
-            assert_eq!(answer.header("x-request-id"), problem["request_id"].as_str());
+            assert!(!response.text().contains("secret"), "the cause is not sent: {problem}");
+            assert_eq!(response.header("x-request-id"), problem["request_id"].as_str());
         }
         for (method, path, body) in [
             ("GET", A, &b""[..]),
@@ -66,27 +66,27 @@ async fn each_failure_has_its_status_and_outcome() {
 }
 
 #[tokio::test]
-async fn a_panic_is_a_problem_and_the_server_goes_on() {
+async fn panic_returns_500_and_the_server_keeps_running() {
     let server = Server::start().await;
-    server.store.set(Mode::Panics);
+    server.store.set(StoreMode::Panics);
     let put = server.put(A, "x").await;
     assert_eq!(put.problem(500, "internal")["outcome"], "unknown");
     assert!(!put.text().contains("secret"));
     assert!(server.get(A).await.problem(500, "internal").get("outcome").is_none());
-    server.store.set(Mode::Works);
+    server.store.set(StoreMode::Works);
     assert_eq!(server.put(A, "x").await.status, 201);
 }
 
 #[tokio::test]
-async fn the_request_id_of_the_client_is_kept() {
+async fn client_request_id_is_echoed() {
     let server = Server::start().await;
-    let answer = server.call("GET", A, &[("X-Request-Id", "mine-1")], b"").await;
-    assert_eq!(answer.problem(404, "key-not-found")["request_id"], "mine-1");
-    assert_eq!(answer.header("x-request-id"), Some("mine-1"));
-    let fine = server.call("PUT", A, &[("X-Request-Id", "mine-2")], b"x").await;
-    assert_eq!(fine.header("x-request-id"), Some("mine-2"));
-    let odd = server.call("GET", "/none", &[("X-Request-Id", "a b")], b"").await;
-    assert_ne!(odd.problem(404, "unknown-path")["request_id"], "a b");
+    let response = server.call("GET", A, &[("X-Request-Id", "mine-1")], b"").await;
+    assert_eq!(response.problem(404, "key-not-found")["request_id"], "mine-1");
+    assert_eq!(response.header("x-request-id"), Some("mine-1"));
+    let successful = server.call("PUT", A, &[("X-Request-Id", "mine-2")], b"x").await;
+    assert_eq!(successful.header("x-request-id"), Some("mine-2"));
+    let invalid_id = server.call("GET", "/none", &[("X-Request-Id", "a b")], b"").await;
+    assert_ne!(invalid_id.problem(404, "unknown-path")["request_id"], "a b");
     let (one, two) = (server.get("/none").await.json(), server.get("/none").await.json());
     assert_ne!(one["request_id"], two["request_id"]);
 }

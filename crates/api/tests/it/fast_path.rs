@@ -11,22 +11,22 @@ use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::support::{Mode, Server, Setup, within};
+use crate::support::{Server, Setup, StoreMode, within};
 
 /// Without effect at a server: it asks for no trailers.
-const LEFT_TO_HYPER: &str = "TE: \r\n";
+const FORCE_HYPER_HEADER: &str = "TE: \r\n";
 
 /// A request, as far as it is one.
 #[derive(Debug, Clone)]
-struct Sent {
+struct RawRequest {
     line: String,
-    fields: Vec<String>,
+    headers: Vec<String>,
     body: String,
 }
 
-impl Sent {
-    fn text(&self, more: &str) -> String {
-        format!("{}\r\n{more}{}\r\n{}", self.line, self.fields.concat(), self.body)
+impl RawRequest {
+    fn text(&self, extra_header: &str) -> String {
+        format!("{}\r\n{extra_header}{}\r\n{}", self.line, self.headers.concat(), self.body)
     }
 }
 
@@ -42,7 +42,7 @@ fn line() -> impl Strategy<Value = String> {
 }
 
 fn host() -> impl Strategy<Value = String> {
-    let odd = select(vec![
+    let unusual = select(vec![
         "",
         "Host: evil.example\r\n",
         "Host: x\r\nHost: x\r\n",
@@ -50,11 +50,11 @@ fn host() -> impl Strategy<Value = String> {
         "Host : x\r\n",
         "host: [::1]:80\r\n",
     ]);
-    prop_oneof![15 => Just("Host: localhost\r\n".to_owned()), 1 => odd.prop_map(str::to_owned)]
+    prop_oneof![15 => Just("Host: localhost\r\n".to_owned()), 1 => unusual.prop_map(str::to_owned)]
 }
 
 /// Fields that most clients send, or that change the answer.
-fn ordinary() -> impl Strategy<Value = String> {
+fn common_header() -> impl Strategy<Value = String> {
     let known = vec![
         "Accept: */*",
         "Accept: application/json",
@@ -79,7 +79,7 @@ fn ordinary() -> impl Strategy<Value = String> {
 }
 
 /// Fields with which clients and servers have disagreed on where a message ends.
-fn framing() -> impl Strategy<Value = String> {
+fn framing_header() -> impl Strategy<Value = String> {
     let known = vec![
         "Content-Length: 0",
         "Content-Length: 5",
@@ -128,18 +128,19 @@ fn body() -> impl Strategy<Value = (String, String)> {
     ]
 }
 
-fn sent() -> impl Strategy<Value = Sent> {
-    let fields = prop_oneof![8 => vec(ordinary(), 0..3), 1 => vec(framing(), 1..3)];
-    (line(), host(), fields, body(), any::<bool>()).prop_map(
-        |(line, host, fields, (described, body), is_first)| {
+fn raw_request() -> impl Strategy<Value = RawRequest> {
+    let headers = prop_oneof![8 => vec(common_header(), 0..3), 1 => vec(framing_header(), 1..3)];
+    (line(), host(), headers, body(), any::<bool>()).prop_map(
+        |(line, host, headers, (body_headers, body), is_first)| {
             let has_body = !line.starts_with("GET") && !line.starts_with("HEAD");
-            let (described, body) = if has_body { (described, body) } else { Default::default() };
-            let fields = if is_first {
-                [vec![host, described], fields].concat()
+            let (body_headers, body) =
+                if has_body { (body_headers, body) } else { Default::default() };
+            let headers = if is_first {
+                [vec![host, body_headers], headers].concat()
             } else {
-                [fields, vec![host, described]].concat()
+                [headers, vec![host, body_headers]].concat()
             };
-            Sent { line, fields, body }
+            RawRequest { line, headers, body }
         },
     )
 }
@@ -154,42 +155,46 @@ fn mode() -> impl Strategy<Value = Option<StoreError>> {
 }
 
 /// All that a server says to some requests, less what differs from one moment to the next, and what it holds then.
-async fn answers(
-    requests: &[Sent],
-    more: &str,
-    pieces: &[usize],
+async fn run_requests(
+    requests: &[RawRequest],
+    extra_header: &str,
+    chunk_sizes: &[usize],
     mode: Option<&StoreError>,
 ) -> (Vec<String>, Value) {
-    let times = Duration::from_millis(100);
-    let api = ApiOptions { body_idle_timeout: times, body_timeout: times, ..ApiOptions::default() };
+    let timeout = Duration::from_millis(100);
+    let api =
+        ApiOptions { body_idle_timeout: timeout, body_timeout: timeout, ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     server.put_json("/kv-store/v1/kv/a/", r#"{"value":"first"}"#).await;
-    server.store.set(mode.map_or(Mode::Works, |error| Mode::Fails(error.clone())));
+    server.store.set(mode.map_or(StoreMode::Works, |error| StoreMode::Fails(error.clone())));
     let last = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    let text =
-        requests.iter().map(|sent| sent.text(more)).chain([last.to_owned()]).collect::<String>();
+    let text = requests
+        .iter()
+        .map(|raw_request| raw_request.text(extra_header))
+        .chain([last.to_owned()])
+        .collect::<String>();
     let mut connection = server.connect().await;
     let (mut rest, mut at) = (text.as_bytes(), 0);
     while !rest.is_empty() {
-        let (piece, after) = rest.split_at(pieces[at % pieces.len()].min(rest.len()));
-        connection.send(piece).await;
+        let (chunk, after) = rest.split_at(chunk_sizes[at % chunk_sizes.len()].min(rest.len()));
+        connection.send(chunk).await;
         tokio::task::yield_now().await;
         (rest, at) = (after, at + 1);
     }
-    let said = String::from_utf8_lossy(&within(connection.closed()).await).into_owned();
-    server.store.set(Mode::Works);
-    let kept = server.everything().await;
-    (said.split("HTTP/1.").map(lasting).collect(), kept)
+    let received = String::from_utf8_lossy(&within(connection.closed()).await).into_owned();
+    server.store.set(StoreMode::Works);
+    let contents = server.list_all().await;
+    (received.split("HTTP/1.").map(normalize).collect(), contents)
 }
 
 /// An answer without its date, and without an id that the server has made.
-fn lasting(answer: &str) -> String {
-    let id = answer
+fn normalize(response: &str) -> String {
+    let id = response
         .split("\r\n")
         .find_map(|line| line.strip_prefix("x-request-id: "))
         .filter(|id| *id != "mine");
     let lines =
-        answer.split("\r\n").filter(|line| !line.starts_with("date: ")).map(|line| {
+        response.split("\r\n").filter(|line| !line.starts_with("date: ")).map(|line| {
             match (line.strip_prefix("content-length: "), id) {
                 (Some(length), Some(id)) => {
                     format!("content-length: {}", length.parse::<usize>().unwrap() - id.len())
@@ -205,17 +210,17 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn both_ways_give_the_same_answers(
-        requests in vec(sent(), 1..6),
-        pieces in prop_oneof![4 => Just(vec![usize::MAX]), 1 => vec(1_usize..200, 1..8)],
+    fn fast_path_and_hyper_send_identical_responses(
+        requests in vec(raw_request(), 1..6),
+        chunk_sizes in prop_oneof![4 => Just(vec![usize::MAX]), 1 => vec(1_usize..200, 1..8)],
         mode in mode(),
     ) {
         static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
         let (fast, hyper) = RUNTIME.block_on(async {
-            tokio::join!(answers(&requests, "", &pieces, mode.as_ref()), answers(&requests, LEFT_TO_HYPER, &pieces, mode.as_ref()))
+            tokio::join!(run_requests(&requests, "", &chunk_sizes, mode.as_ref()), run_requests(&requests, FORCE_HYPER_HEADER, &chunk_sizes, mode.as_ref()))
         });
         // hyper closes the connection where it refuses a request whose body has not come whole yet, which is a matter of packets.
-        let is_in_pieces = pieces[0] < usize::MAX || requests.iter().any(|sent| sent.body.len() > 1_000);
+        let is_in_pieces = chunk_sizes[0] < usize::MAX || requests.iter().any(|sent| sent.body.len() > 1_000);
         let (shorter, longer) = if fast.0.len() < hyper.0.len() { (&fast.0, &hyper.0) } else { (&hyper.0, &fast.0) };
         if is_in_pieces && shorter.len() < longer.len() {
             prop_assert!(longer.starts_with(shorter), "{:?} and {:?}", shorter, longer);

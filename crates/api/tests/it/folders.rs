@@ -7,7 +7,7 @@ use crate::support::Server;
 const KEYS: [&str; 9] =
     ["a", "docs/", "docs/a", "docs/b/1", "docs/b/2", "docs/c/1", "img/1", "img/2", "z"];
 
-async fn filled() -> Server {
+async fn populated_server() -> Server {
     let server = Server::start().await;
     let items: Vec<Value> = KEYS.iter().map(|key| json!({ "key": key, "value": 1 })).collect();
     assert_eq!(
@@ -21,8 +21,8 @@ async fn filled() -> Server {
 }
 
 /// The lines of all pages: folders in brackets.
-async fn lines(server: &Server, query: &str) -> Vec<String> {
-    let (mut lines, mut cursor) = (Vec::new(), String::new());
+async fn list_all(server: &Server, query: &str) -> Vec<String> {
+    let (mut list_all, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = server.get(&format!("/kv-store/v1/kv/?{query}&cursor={cursor}")).await.json();
         let keys = page["results"]
@@ -30,49 +30,49 @@ async fn lines(server: &Server, query: &str) -> Vec<String> {
             .unwrap_or_else(|| panic!("{page}"))
             .iter()
             .map(|entry| entry["key"].as_str().unwrap().to_owned());
-        let folders = page["prefixes"]
+        let prefixes = page["prefixes"]
             .as_array()
             .unwrap()
             .iter()
             .map(|prefix| format!("[{}]", prefix.as_str().unwrap()));
-        lines.extend(keys.chain(folders));
-        let Some(next) = page.get("next_cursor") else { return lines };
+        list_all.extend(keys.chain(prefixes));
+        let Some(next) = page.get("next_cursor") else { return list_all };
         cursor = next.as_str().unwrap().bytes().map(|byte| format!("%{byte:02x}")).collect();
     }
 }
 
 #[tokio::test]
-async fn keys_that_go_on_past_the_delimiter_are_one_folder() {
-    let server = filled().await;
+async fn delimiter_groups_keys_into_common_prefixes() {
+    let server = populated_server().await;
     for limit in [1, 2, 3, 100] {
-        for (query, wanted) in [
+        for (query, expected) in [
             ("delimiter=/", vec!["[docs/]", "[img/]", "a", "docs/", "z"]),
             ("delimiter=/&prefix=docs/", vec!["[docs/b/]", "[docs/c/]", "docs/", "docs/a"]),
             ("delimiter=/&prefix=docs/b/", vec!["docs/b/1", "docs/b/2"]),
             ("delimiter=/&reverse=true", vec!["[docs/]", "[img/]", "a", "docs/", "z"]),
             ("delimiter=/&prefix=do", vec!["[docs/]", "docs/"]),
         ] {
-            let mut found = lines(&server, &format!("{query}&limit={limit}")).await;
+            let mut found = list_all(&server, &format!("{query}&limit={limit}")).await;
             found.sort();
-            assert_eq!(found, wanted, "{query} by {limit}");
+            assert_eq!(found, expected, "{query} by {limit}");
         }
     }
     server.get("/kv-store/v1/kv/?delimiter=/&count_only=true").await.problem(400, "bad-query");
 }
 
 #[tokio::test]
-async fn folders_come_without_the_keys_beside_them() {
-    let server = filled().await;
+async fn folders_only_returns_prefixes_without_entries() {
+    let server = populated_server().await;
     for limit in [1, 2, 100] {
-        for (query, wanted) in [
+        for (query, expected) in [
             ("delimiter=/", vec!["[docs/]", "[img/]"]),
             ("delimiter=/&keys_only=true&reverse=true", vec!["[img/]", "[docs/]"]),
             ("delimiter=/&prefix=docs/", vec!["[docs/b/]", "[docs/c/]"]),
             ("delimiter=/&prefix=docs/b/", vec![]),
         ] {
             assert_eq!(
-                lines(&server, &format!("{query}&folders_only=true&limit={limit}")).await,
-                wanted,
+                list_all(&server, &format!("{query}&folders_only=true&limit={limit}")).await,
+                expected,
                 "{query} by {limit}"
             );
         }
@@ -90,8 +90,8 @@ async fn folders_come_without_the_keys_beside_them() {
 }
 
 #[tokio::test]
-async fn a_range_is_counted_without_its_entries() {
-    let server = filled().await;
+async fn count_only_returns_the_count_without_entries() {
+    let server = populated_server().await;
     let count = server.get("/kv-store/v1/kv/?count_only=true&prefix=docs/").await.json();
     assert_eq!(count, json!({ "count": 5, "results": [], "has_more": false }));
     let first = server.get("/kv-store/v1/kv/?count_only=true&limit=4").await.json();
@@ -99,8 +99,8 @@ async fn a_range_is_counted_without_its_entries() {
 }
 
 #[tokio::test]
-async fn a_range_is_deleted_and_nothing_beside_it() {
-    let server = filled().await;
+async fn range_delete_removes_only_keys_in_the_range() {
+    let server = populated_server().await;
     let delete = async |query: &str| {
         server.call("DELETE", &format!("/kv-store/v1/kv/{query}"), &[], b"").await
     };
@@ -114,15 +114,15 @@ async fn a_range_is_deleted_and_nothing_beside_it() {
             .await
             .problem(400, "bad-condition");
     }
-    assert_eq!(server.everything().await["count"], KEYS.len());
+    assert_eq!(server.list_all().await["count"], KEYS.len());
     assert_eq!(delete("?prefix=docs/").await.json(), json!({ "deleted": 5, "has_more": false }));
     assert_eq!(delete("?prefix=docs/").await.json()["deleted"], 0);
     assert_eq!(delete("?start=img/1&end=img/1").await.json()["deleted"], 1);
-    let left: Vec<_> = server.everything().await["results"]
+    let remaining: Vec<_> = server.list_all().await["results"]
         .as_array()
         .unwrap()
         .iter()
         .map(|entry| entry["key"].to_string())
         .collect();
-    assert_eq!(left, ["\"a\"", "\"img/2\"", "\"z\""]);
+    assert_eq!(remaining, ["\"a\"", "\"img/2\"", "\"z\""]);
 }

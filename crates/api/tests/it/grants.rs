@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    access::{OWN, TOKENS, call, start, token},
+    access::{ROOT_TOKEN, TOKENS, call, start, token},
     support::Server,
 };
 
@@ -14,7 +14,7 @@ fn grants() -> Value {
 }
 
 #[tokio::test]
-async fn a_right_of_one_grant_does_not_reach_the_prefixes_of_another() {
+async fn permission_applies_only_to_the_prefixes_of_its_grant() {
     let server = start().await;
     let ada = token(&server, json!({ "name": "ada", "grants": grants() })).await;
     let (value, increment) = (r#"{"value":"x"}"#, r#"{"increment":1}"#);
@@ -34,12 +34,12 @@ async fn a_right_of_one_grant_does_not_reach_the_prefixes_of_another() {
         ("DELETE", "?prefix=team/", "", 403),
         ("DELETE", "?prefix=team/ada/", "", 200),
     ] {
-        let answer = call(&server, &ada, method, &format!("/kv-store/v1/kv/{path}"), body).await;
-        assert_eq!(answer.status, status, "{method} {path}: {}", answer.text());
+        let response = call(&server, &ada, method, &format!("/kv-store/v1/kv/{path}"), body).await;
+        assert_eq!(response.status, status, "{method} {path}: {}", response.text());
     }
     let written = call(&server, &ada, "PUT", "/kv-store/v1/kv/inbox/1/", value).await;
     assert_eq!((written.status, written.json().get("value")), (201, None), "it may not read there");
-    let listed = &call(&server, OWN, "GET", TOKENS, "").await.json()["tokens"][0];
+    let listed = &call(&server, ROOT_TOKEN, "GET", TOKENS, "").await.json()["tokens"][0];
     assert_eq!(
         [&listed["rights"], &listed["prefixes"], &listed["grants"]],
         [&json!(["read"]), &json!(["team/"]), &grants()]
@@ -47,7 +47,7 @@ async fn a_right_of_one_grant_does_not_reach_the_prefixes_of_another() {
 }
 
 #[tokio::test]
-async fn a_refusal_names_the_prefixes_that_are_allowed() {
+async fn forbidden_error_lists_the_allowed_prefixes() {
     let server = start().await;
     let ada = token(&server, json!({ "name": "ada", "grants": grants() })).await;
     assert_eq!(
@@ -61,7 +61,7 @@ async fn a_refusal_names_the_prefixes_that_are_allowed() {
 }
 
 #[tokio::test]
-async fn faults_of_grants_are_pointed_at() {
+async fn invalid_grant_error_points_to_the_field() {
     let (server, read) = (start().await, json!({ "rights": ["read"] }));
     for (mut body, pointer) in [
         (json!({}), "/rights"),
@@ -76,7 +76,7 @@ async fn faults_of_grants_are_pointed_at() {
     ] {
         body["name"] = "a".into();
         assert_eq!(
-            call(&server, OWN, "POST", TOKENS, &body.to_string()).await.pointers(),
+            call(&server, ROOT_TOKEN, "POST", TOKENS, &body.to_string()).await.pointers(),
             [pointer],
             "{body}"
         );
@@ -84,7 +84,7 @@ async fn faults_of_grants_are_pointed_at() {
 }
 
 #[tokio::test]
-async fn callers_see_their_own_rights() {
+async fn callers_can_read_their_permissions() {
     let server = start().await;
     let ada = token(
         &server,
@@ -100,7 +100,7 @@ async fn callers_see_their_own_rights() {
     server.get(ACCESS).await.problem(401, "unauthorized");
     let all = json!([{ "rights": ["read", "write", "admin", "metrics"], "prefixes": [] }]);
     assert_eq!(
-        call(&server, OWN, "GET", ACCESS, "").await.json(),
+        call(&server, ROOT_TOKEN, "GET", ACCESS, "").await.json(),
         json!({ "name": "-", "token_required": true, "grants": all })
     );
     assert_eq!(

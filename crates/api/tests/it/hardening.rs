@@ -7,7 +7,7 @@ use kvstore_service::Limits;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Mode, Server, Setup, request, within};
+use crate::support::{Server, Setup, StoreMode, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
@@ -15,7 +15,7 @@ const A: &str = "/kv-store/v1/kv/a/";
 const SMUGGLED: &str = "3\r\nabc\r\n0\r\n\r\nPUT /kv-store/v1/kv/smuggled/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
 
 /// Sends a request with these framing headers; returns the status, once the connection is closed without another answer.
-async fn framed(server: &Server, before: &str, headers: &str) -> u16 {
+async fn send_with_framing(server: &Server, before: &str, headers: &str) -> u16 {
     let mut connection = server.connect().await;
     connection
         .send(
@@ -24,9 +24,9 @@ async fn framed(server: &Server, before: &str, headers: &str) -> u16 {
         )
         .await;
     if !before.is_empty() {
-        assert_eq!(connection.answer("GET").await.status, 200);
+        assert_eq!(connection.response("GET").await.status, 200);
     }
-    let status = connection.answer("PUT").await.status;
+    let status = connection.response("PUT").await.status;
     let rest = connection.closed().await;
     assert!(
         rest.is_empty(),
@@ -37,7 +37,7 @@ async fn framed(server: &Server, before: &str, headers: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn ambiguous_framing_is_refused_and_the_connection_closed() {
+async fn ambiguous_framing_is_rejected_and_closes_the_connection() {
     let server = Server::start().await;
     for headers in [
         "Content-Length: 3\r\nContent-Length: 4",
@@ -52,14 +52,14 @@ async fn ambiguous_framing_is_refused_and_the_connection_closed() {
         "Transfer-Encoding : chunked",
         "Transfer-Encoding: xchunked",
     ] {
-        assert_eq!(framed(&server, "", headers).await, 400, "{headers}");
+        assert_eq!(send_with_framing(&server, "", headers).await, 400, "{headers}");
     }
-    assert_eq!(server.everything().await["count"], 0, "nothing was stored");
+    assert_eq!(server.list_all().await["count"], 0, "nothing was stored");
 }
 
 /// RFC 9112, 6.1: `Transfer-Encoding` alone counts, and the connection is closed after the answer. hyper does both; smuggling rests on it.
 #[tokio::test]
-async fn nothing_is_smuggled_behind_a_body_with_two_lengths() {
+async fn conflicting_length_headers_cannot_smuggle_a_request() {
     let server = Server::start().await;
     let get = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
     for headers in [
@@ -69,11 +69,11 @@ async fn nothing_is_smuggled_behind_a_body_with_two_lengths() {
         "Content-Length: 200\r\nTransfer-Encoding: chunked",
     ] {
         for before in ["", get] {
-            let status = framed(&server, before, headers).await;
+            let status = send_with_framing(&server, before, headers).await;
             assert!(matches!(status, 200 | 201), "{headers}: {status}");
         }
     }
-    let stored = server.everything().await;
+    let stored = server.list_all().await;
     assert_eq!(
         (&stored["count"], &stored["results"][0]["value"]),
         (&1.into(), &"abc".into()),
@@ -82,7 +82,7 @@ async fn nothing_is_smuggled_behind_a_body_with_two_lengths() {
 }
 
 #[tokio::test]
-async fn malformed_heads_are_refused() {
+async fn malformed_headers_are_rejected() {
     let server = Server::start().await;
     for bytes in [
         &b"NONSENSE\r\n\r\n"[..],
@@ -96,7 +96,7 @@ async fn malformed_heads_are_refused() {
     ] {
         let mut connection = server.connect().await;
         connection.send(bytes).await;
-        assert_eq!(connection.answer("GET").await.status, 400);
+        assert_eq!(connection.response("GET").await.status, 400);
         assert!(connection.closed().await.is_empty());
     }
     let many: Vec<(String, String)> =
@@ -109,7 +109,7 @@ async fn malformed_heads_are_refused() {
 }
 
 #[tokio::test]
-async fn foreign_hosts_are_refused() {
+async fn unknown_hosts_are_rejected() {
     let api = ApiOptions {
         allowed_hosts: vec!["kv.example".into()],
         node_url: "http://node1:8000/kv-store/v1".into(),
@@ -154,11 +154,11 @@ async fn foreign_hosts_are_refused() {
         200,
         "HTTP/1.0 has no Host"
     );
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
 }
 
 #[tokio::test]
-async fn without_the_token_only_health_and_documents_answer() {
+async fn only_health_and_docs_are_served_without_a_token() {
     let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
     let documents = [
         "/",
@@ -168,9 +168,9 @@ async fn without_the_token_only_health_and_documents_answer() {
         "/kv-store/assets/docs.js",
     ];
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"].into_iter().chain(documents) {
-        let answer = server.get(path).await;
-        assert_eq!(answer.status, 200, "{path} is open");
-        assert!(!answer.text().contains("s3cret"), "{path} tells the token");
+        let response = server.get(path).await;
+        assert_eq!(response.status, 200, "{path} is open");
+        assert!(!response.text().contains("s3cret"), "{path} tells the token");
     }
     for sent in [
         None,
@@ -190,10 +190,10 @@ async fn without_the_token_only_health_and_documents_answer() {
             ("GET", "/kv-store/assets/nothing"),
             ("POST", "/"),
         ] {
-            let answer = server.call(method, path, &headers, b"").await;
-            answer.problem(401, "unauthorized");
+            let response = server.call(method, path, &headers, b"").await;
+            response.problem(401, "unauthorized");
             assert!(
-                answer.header("www-authenticate").unwrap().starts_with("Bearer"),
+                response.header("www-authenticate").unwrap().starts_with("Bearer"),
                 "{method} {path} with {sent:?}"
             );
         }
@@ -204,7 +204,7 @@ async fn without_the_token_only_health_and_documents_answer() {
 }
 
 #[tokio::test]
-async fn slow_heads_and_idle_connections_are_closed() {
+async fn slow_headers_and_idle_connections_time_out() {
     let serve =
         ServeOptions { header_timeout: Duration::from_millis(200), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
@@ -212,12 +212,12 @@ async fn slow_heads_and_idle_connections_are_closed() {
     assert!(idle.closed().await.is_empty(), "an idle connection is closed without a word");
     let mut slow = server.connect().await;
     slow.send(b"GET /livez HTTP/1.1\r\nHost: loc").await;
-    slow.answer("GET").await.problem(408, "head-timeout");
+    slow.response("GET").await.problem(408, "head-timeout");
     assert!(slow.closed().await.is_empty());
 }
 
 #[tokio::test]
-async fn slow_bodies_end_with_408_and_give_their_memory_back() {
+async fn slow_body_returns_408_and_releases_its_memory() {
     let api = ApiOptions {
         body_idle_timeout: Duration::from_millis(150),
         body_timeout: Duration::from_millis(600),
@@ -226,7 +226,7 @@ async fn slow_bodies_end_with_408_and_give_their_memory_back() {
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     let mut stalled = server.connect().await;
     stalled.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\nabc").await;
-    stalled.answer("PUT").await.problem(408, "body-timeout");
+    stalled.response("PUT").await.problem(408, "body-timeout");
     assert!(stalled.closed().await.is_empty());
     let mut dripping = server.connect().await;
     dripping
@@ -242,16 +242,16 @@ async fn slow_bodies_end_with_408_and_give_their_memory_back() {
             }
         }
     });
-    let mut answer = vec![0; 12];
-    within(tokio::io::AsyncReadExt::read_exact(&mut reading, &mut answer)).await.unwrap();
-    assert_eq!(answer, b"HTTP/1.1 408", "a body that drips for ever is too slow as a whole");
+    let mut response = vec![0; 12];
+    within(tokio::io::AsyncReadExt::read_exact(&mut reading, &mut response)).await.unwrap();
+    assert_eq!(response, b"HTTP/1.1 408", "a body that drips for ever is too slow as a whole");
     drip.abort();
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
     assert_eq!(server.budget.used(), 0);
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_stores_nothing() {
+async fn interrupted_body_stores_nothing() {
     let server = Server::start().await;
     let mut connection = server.connect().await;
     connection.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\nabc").await;
@@ -260,7 +260,7 @@ async fn a_body_that_breaks_off_stores_nothing() {
     let bad_chunk =
         server.raw(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\nabc\r\n0\r\n\r\n").await;
     bad_chunk.problem(400, "bad-request");
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
     within(async {
         while server.budget.used() > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -270,7 +270,7 @@ async fn a_body_that_breaks_off_stores_nothing() {
 }
 
 #[tokio::test]
-async fn a_reader_that_does_not_read_is_cut() {
+async fn client_that_stops_reading_is_disconnected() {
     let serve =
         ServeOptions { send_timeout: Duration::from_millis(300), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
@@ -286,16 +286,16 @@ async fn a_reader_that_does_not_read_is_cut() {
         }
     })
     .await;
-    let got = connection.closed().await.len();
-    assert!(got < 15 << 20, "the answer was cut after {got} bytes");
+    let received = connection.closed().await.len();
+    assert!(received < 15 << 20, "the answer was cut after {received} bytes");
 }
 
 #[tokio::test]
 async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
     let limits = Limits { requests_max: 2, ..Limits::default() };
     let server = Server::with(Setup { limits, ..Setup::default() }).await;
-    let go_on = CancellationToken::new();
-    server.store.set(Mode::Waits(go_on.clone()));
+    let release = CancellationToken::new();
+    server.store.set(StoreMode::Waits(release.clone()));
     let mut waiting = Vec::new();
     for _ in 0..2 {
         let mut connection = server.connect().await;
@@ -307,8 +307,9 @@ async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
         loop {
             let mut connection = server.connect().await;
             connection.send(&request("PUT", A, &[], b"x")).await;
-            match tokio::time::timeout(Duration::from_millis(100), connection.answer("PUT")).await {
-                Ok(answer) => return answer,
+            match tokio::time::timeout(Duration::from_millis(100), connection.response("PUT")).await
+            {
+                Ok(response) => return response,
                 Err(_) => continue,
             }
         }
@@ -322,9 +323,9 @@ async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
     for path in ["/livez", "/metrics", "/kv-store/schema/"] {
         assert_eq!(server.get(path).await.status, 200, "{path} is never shed");
     }
-    server.store.set(Mode::Works);
-    go_on.cancel();
+    server.store.set(StoreMode::Works);
+    release.cancel();
     for mut connection in waiting {
-        connection.answer("GET").await.problem(404, "key-not-found");
+        connection.response("GET").await.problem(404, "key-not-found");
     }
 }

@@ -8,7 +8,7 @@ const A: &str = "/kv-store/v1/kv/a/";
 const RAW: &str = "/kv-store/v1/kv/a/?raw=true";
 
 #[tokio::test]
-async fn json_is_kept_digit_by_digit_and_comes_back_as_json() {
+async fn json_value_round_trips_with_full_precision() {
     let server = Server::start().await;
     for document in [
         r#"{"name": "Ada", "born": 1815.0, "big": 12345678901234567890.10}"#,
@@ -42,7 +42,7 @@ async fn json_is_kept_digit_by_digit_and_comes_back_as_json() {
 }
 
 #[tokio::test]
-async fn a_document_is_stored_as_it_is_with_raw() {
+async fn raw_put_stores_a_json_document_unchanged() {
     let server = Server::start().await;
     let document = "{\n  \"value\": \"this is no envelope\"\n}\n";
     let put = server.call(
@@ -68,12 +68,12 @@ async fn a_document_is_stored_as_it_is_with_raw() {
 }
 
 #[tokio::test]
-async fn one_value_makes_no_page_unreadable() {
+async fn json_that_would_break_client_parsers_is_rejected() {
     let server = Server::start().await;
     let deep = format!("{}{}", "[".repeat(65), "]".repeat(65));
     for value in [r#"{"a": 1, "a": 2}"#, r#"["\ud800"]"#, "1e999", &deep, &"9".repeat(101)] {
-        let refused = server.put_json(A, &format!(r#"{{"value": {value}}}"#)).await;
-        assert_eq!(refused.status, 400, "{value:.40} was taken");
+        let rejected = server.put_json(A, &format!(r#"{{"value": {value}}}"#)).await;
+        assert_eq!(rejected.status, 400, "{value:.40} was taken");
         let batch = format!(
             r#"{{"items": [{{"key": "b", "value": 1}}, {{"key": "a", "value": {value}}}]}}"#
         );
@@ -83,13 +83,13 @@ async fn one_value_makes_no_page_unreadable() {
             "{value:.40} was taken in a batch"
         );
     }
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
 }
 
 #[tokio::test]
-async fn a_media_type_is_kept_and_comes_back() {
+async fn media_type_is_stored_and_returned() {
     let server = Server::start().await;
-    for (sent, shown, answered) in [
+    for (sent, stored_type, response_type) in [
         (Some("image/png"), json!("image/png"), "image/png"),
         (
             Some("text/html; charset=utf-8"),
@@ -112,12 +112,12 @@ async fn a_media_type_is_kept_and_comes_back() {
     ] {
         let headers: Vec<_> = sent.map(|sent| ("Content-Type", sent)).into_iter().collect();
         let put = server.call("PUT", A, &headers, b"<svg>").await;
-        assert_eq!(put.json()["content_type"], shown, "{sent:?}");
+        assert_eq!(put.json()["content_type"], stored_type, "{sent:?}");
         for (method, length) in [("GET", 5), ("HEAD", 0)] {
             let raw = server.call(method, RAW, &[], b"").await;
             assert_eq!(
                 (raw.header("content-type"), raw.body.len()),
-                (Some(answered), length),
+                (Some(response_type), length),
                 "{method} of {sent:?}"
             );
             assert_eq!(raw.header("content-security-policy"), Some("sandbox"));
@@ -134,11 +134,11 @@ async fn a_media_type_is_kept_and_comes_back() {
         (&json!("Ada"), "\"Ada\""),
         "a string among JSON values"
     );
-    let named = server
+    let normalized = server
         .put_json(A, r#"{"value": "Ada", "content_type": "Application/JSON; charset=utf-8"}"#)
         .await
         .json();
-    assert_eq!(named["content_type"], "application/json", "{named}");
+    assert_eq!(normalized["content_type"], "application/json", "{normalized}");
     for (body, pointer) in [
         (r#"{"value": 1, "encoding": "base64"}"#, "/encoding"),
         (r#"{"value": 1, "content_type": "image/png"}"#, "/value"),
@@ -152,21 +152,21 @@ async fn a_media_type_is_kept_and_comes_back() {
             "/value",
         ),
     ] {
-        let refused = server.put_json(A, body).await;
-        refused.problem(400, "bad-body");
-        assert_eq!(refused.pointers(), [pointer], "{body}");
+        let rejected = server.put_json(A, body).await;
+        rejected.problem(400, "bad-body");
+        assert_eq!(rejected.pointers(), [pointer], "{body}");
     }
 }
 
 #[tokio::test]
-async fn a_body_that_is_json_and_says_that_it_is_a_form_is_asked_for_its_header() {
+async fn json_sent_as_a_form_is_rejected_with_a_hint() {
     let server = Server::start().await;
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    let refused =
+    let rejected =
         server.call("PUT", A, &form, br#"{"value": "Ada"}"#).await.problem(400, "bad-request");
     assert!(
-        refused["detail"].as_str().unwrap().contains("Content-Type: application/json"),
-        "{refused}"
+        rejected["detail"].as_str().unwrap().contains("Content-Type: application/json"),
+        "{rejected}"
     );
     assert_eq!(server.call("PUT", A, &form, b"world").await.json()["value"], "world");
     let upload =

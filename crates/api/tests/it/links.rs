@@ -3,28 +3,32 @@
 use serde_json::{Value, json};
 
 use crate::{
-    access::{OWN, call, start},
+    access::{ROOT_TOKEN, call, start},
     support::Server,
 };
 
 const LINKS: &str = "/kv-store/v1/links/";
 const POLICY: &str = "cross-origin-resource-policy";
 
-async fn link(server: &Server, body: Value) -> String {
-    let answer = call(server, OWN, "POST", LINKS, &body.to_string()).await;
-    assert_eq!(answer.status, 201, "{body}: {}", answer.text());
-    answer.json()["url"].as_str().unwrap().to_owned()
+async fn create_signed_url(server: &Server, body: Value) -> String {
+    let response = call(server, ROOT_TOKEN, "POST", LINKS, &body.to_string()).await;
+    assert_eq!(response.status, 201, "{body}: {}", response.text());
+    response.json()["url"].as_str().unwrap().to_owned()
 }
 
 /// Stores a value, and returns the path of its bytes.
-async fn stored(server: &Server, key: &str) -> String {
+async fn store_value(server: &Server, key: &str) -> String {
     let path = format!("/kv-store/v1/kv/{key}/");
-    assert_eq!(call(server, OWN, "PUT", &path, r#"{"value":"bytes"}"#).await.status, 201, "{key}");
+    assert_eq!(
+        call(server, ROOT_TOKEN, "PUT", &path, r#"{"value":"bytes"}"#).await.status,
+        201,
+        "{key}"
+    );
     format!("{path}?raw=true")
 }
 
 #[tokio::test]
-async fn a_download_is_saved_under_its_name() {
+async fn signed_url_sets_the_download_file_name() {
     let server = start().await;
     for (key, filename, expected) in [
         ("files/report-2026.zip", None, r#""report-2026.zip""#),
@@ -35,21 +39,24 @@ async fn a_download_is_saved_under_its_name() {
         ("1", Some("Q1 & Q2+.pdf"), r#""Q1 & Q2+.pdf""#),
         ("2", Some("März.pdf"), r#""M_rz.pdf"; filename*=UTF-8''M%C3%A4rz.pdf"#),
     ] {
-        let url =
-            link(&server, json!({ "path": stored(&server, key).await, "filename": filename }))
-                .await;
+        let url = create_signed_url(
+            &server,
+            json!({ "path": store_value(&server, key).await, "filename": filename }),
+        )
+        .await;
         for (method, headers) in
             [("GET", &[][..]), ("HEAD", &[]), ("GET", &[("Range", "bytes=0-1")])]
         {
-            let answer = server.call(method, &url, headers, b"").await;
+            let response = server.call(method, &url, headers, b"").await;
             assert_eq!(
-                answer.header("content-disposition"),
+                response.header("content-disposition"),
                 Some(&*format!("inline; filename={expected}")),
                 "{method} {url}"
             );
         }
     }
-    let entry = link(&server, json!({ "path": "/kv-store/v1/kv/?key=file:1:a.png" })).await;
+    let entry =
+        create_signed_url(&server, json!({ "path": "/kv-store/v1/kv/?key=file:1:a.png" })).await;
     assert_eq!(
         server.get(&entry).await.header("content-disposition"),
         Some(r#"inline; filename="a.png.json""#)
@@ -57,12 +64,12 @@ async fn a_download_is_saved_under_its_name() {
 }
 
 #[tokio::test]
-async fn the_file_name_is_under_the_signature() {
+async fn signature_covers_the_file_name() {
     let server = start().await;
-    let path = stored(&server, "a").await;
+    let path = store_value(&server, "a").await;
     let (named, plain) = (
-        link(&server, json!({ "path": path, "filename": "a.txt" })).await,
-        link(&server, json!({ "path": path })).await,
+        create_signed_url(&server, json!({ "path": path, "filename": "a.txt" })).await,
+        create_signed_url(&server, json!({ "path": path })).await,
     );
     for changed in [
         named.replace("a.txt", "a.exe"),
@@ -74,39 +81,48 @@ async fn the_file_name_is_under_the_signature() {
     for filename in ["", "a/b", "a\\b", "a\nb", &"x".repeat(256)] {
         let body = json!({ "path": path, "filename": filename }).to_string();
         assert_eq!(
-            call(&server, OWN, "POST", LINKS, &body).await.pointers(),
+            call(&server, ROOT_TOKEN, "POST", LINKS, &body).await.pointers(),
             ["/filename"],
             "{filename:?}"
         );
     }
-    for end in ["#page=2", "&filename=a", "&link=a"] {
-        let body = json!({ "path": format!("{path}{end}") }).to_string();
-        assert_eq!(call(&server, OWN, "POST", LINKS, &body).await.pointers(), ["/path"], "{end}");
+    for suffix in ["#page=2", "&filename=a", "&link=a"] {
+        let body = json!({ "path": format!("{path}{suffix}") }).to_string();
+        assert_eq!(
+            call(&server, ROOT_TOKEN, "POST", LINKS, &body).await.pointers(),
+            ["/path"],
+            "{suffix}"
+        );
     }
 }
 
 #[tokio::test]
-async fn other_sites_may_embed_signed_links_alone() {
+async fn only_verified_signed_urls_allow_cross_origin_embedding() {
     for (server, expected) in
         [(start().await, "cross-origin"), (Server::start().await, "same-site")]
     {
-        let path = stored(&server, "a").await;
-        assert_eq!(call(&server, OWN, "GET", &path, "").await.header(POLICY), Some("same-site"));
-        let answer =
-            server.get(&link(&server, json!({ "path": path, "filename": "a.png" })).await).await;
+        let path = store_value(&server, "a").await;
         assert_eq!(
-            (answer.header(POLICY), answer.header("content-security-policy")),
+            call(&server, ROOT_TOKEN, "GET", &path, "").await.header(POLICY),
+            Some("same-site")
+        );
+        let response = server
+            .get(&create_signed_url(&server, json!({ "path": path, "filename": "a.png" })).await)
+            .await;
+        assert_eq!(
+            (response.header(POLICY), response.header("content-security-policy")),
             (Some(expected), Some("sandbox"))
         );
-        assert_eq!(answer.header("content-disposition"), Some(r#"inline; filename="a.png""#));
+        assert_eq!(response.header("content-disposition"), Some(r#"inline; filename="a.png""#));
     }
 }
 
 #[tokio::test]
-async fn an_apostrophe_does_not_break_a_link_in_browsers() {
+async fn signed_url_with_an_apostrophe_survives_browser_encoding() {
     let server = start().await;
-    stored(&server, "o'brien:1").await;
-    let url = link(&server, json!({ "path": "/kv-store/v1/kv/?prefix=o'brien:" })).await;
+    store_value(&server, "o'brien:1").await;
+    let url =
+        create_signed_url(&server, json!({ "path": "/kv-store/v1/kv/?prefix=o'brien:" })).await;
     for sent in [url.replace('\'', "%27"), url.replace("%27", "'")] {
         assert_eq!(server.get(&sent).await.json()["count"], 1, "{sent}");
     }

@@ -18,9 +18,9 @@ async fn with_budget(budget: usize) -> Server {
 }
 
 /// Waits until the budget is used like this.
-async fn until(server: &Server, holds: impl Fn(u64) -> bool) {
+async fn wait_for_usage(server: &Server, condition: impl Fn(u64) -> bool) {
     within(async {
-        while !holds(server.budget.used()) {
+        while !condition(server.budget.used()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
@@ -28,7 +28,7 @@ async fn until(server: &Server, holds: impl Fn(u64) -> bool) {
 }
 
 /// Sends the head of a PUT that promises a body of some length, and a part of that.
-async fn promise(server: &Server, path: &str, length: usize, sent: usize) -> Connection {
+async fn start_upload(server: &Server, path: &str, length: usize, sent: usize) -> Connection {
     let mut connection = server.connect().await;
     connection
         .send(
@@ -40,29 +40,29 @@ async fn promise(server: &Server, path: &str, length: usize, sent: usize) -> Con
     connection
 }
 
-async fn small_requests_go_on(server: &Server) {
+async fn assert_small_requests_succeed(server: &Server) {
     assert!(matches!(server.put(A, "small").await.status, 200 | 201));
     assert_eq!(server.get(A).await.status, 200);
     assert_eq!(server.get("/kv-store/v1/kv/?prefix=a").await.status, 200);
 }
 
 #[tokio::test]
-async fn one_large_key_named_many_times_is_refused_and_not_read_many_times() {
+async fn multi_read_that_repeats_a_large_key_is_rejected() {
     let server = with_budget(64 * MIB).await;
     server.put(LARGE, &"x".repeat(5 * MIB)).await;
     let body = json!({"keys": vec!["large"; 300]}).to_string();
-    let answer = server.post_json("/kv-store/v1/read/", &body).await;
-    answer.problem(413, "too-large");
-    assert!(answer.text().contains("fewer keys"), "{}", answer.text());
+    let response = server.post_json("/kv-store/v1/read/", &body).await;
+    response.problem(413, "too-large");
+    assert!(response.text().contains("fewer keys"), "{}", response.text());
     assert_eq!(
         server.post_json("/kv-store/v1/read/", r#"{"keys": ["large", "a"]}"#).await.status,
         200
     );
-    until(&server, |used| used == 0).await;
+    wait_for_usage(&server, |used| used == 0).await;
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_stay_in_the_budget_until_they_are_sent() {
+async fn unread_responses_count_against_the_budget_until_sent() {
     let server = with_budget(32 * MIB).await;
     server.put(LARGE, &"x".repeat(8 * MIB)).await;
     for path in
@@ -73,23 +73,23 @@ async fn answers_that_nobody_reads_stay_in_the_budget_until_they_are_sent() {
         for count in 1..=2 {
             let mut connection = server.connect().await;
             connection.send(&request("GET", &path, &[], b"")).await;
-            until(&server, |used| used >= (count * 8 * MIB) as u64).await;
+            wait_for_usage(&server, |used| used >= (count * 8 * MIB) as u64).await;
             unread.push(connection);
         }
-        until(&server, |used| used < (20 * MIB) as u64).await;
-        let refused = server.get(&path).await;
-        refused.problem(503, "overloaded");
-        assert_eq!(refused.header("retry-after"), Some("1"));
-        small_requests_go_on(&server).await;
+        wait_for_usage(&server, |used| used < (20 * MIB) as u64).await;
+        let rejected = server.get(&path).await;
+        rejected.problem(503, "overloaded");
+        assert_eq!(rejected.header("retry-after"), Some("1"));
+        assert_small_requests_succeed(&server).await;
         for mut connection in unread {
-            assert!(connection.answer("GET").await.body.len() >= 8 * MIB, "{path}");
+            assert!(connection.response("GET").await.body.len() >= 8 * MIB, "{path}");
         }
-        until(&server, |used| used == 0).await;
+        wait_for_usage(&server, |used| used == 0).await;
     }
 }
 
 #[tokio::test]
-async fn pages_of_large_values_are_cut_to_a_small_budget() {
+async fn pages_of_large_values_shrink_to_fit_the_budget() {
     let server = with_budget(16 * MIB).await;
     for key in 0..6 {
         assert_eq!(
@@ -99,10 +99,10 @@ async fn pages_of_large_values_are_cut_to_a_small_budget() {
     }
     let (mut cursor, mut found) = (String::new(), 0);
     loop {
-        let answer = server.get(&format!("/kv-store/v1/kv/?cursor={cursor}")).await;
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        assert!(answer.body.len() < 3 * MIB, "a page has {} bytes", answer.body.len());
-        let page = answer.json();
+        let response = server.get(&format!("/kv-store/v1/kv/?cursor={cursor}")).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        assert!(response.body.len() < 3 * MIB, "a page has {} bytes", response.body.len());
+        let page = response.json();
         found += page["results"].as_array().unwrap().len();
         match page["next_cursor"].as_str() {
             Some(next) => cursor = next.to_owned(),
@@ -113,48 +113,48 @@ async fn pages_of_large_values_are_cut_to_a_small_budget() {
 }
 
 #[tokio::test]
-async fn a_length_that_is_only_promised_takes_nothing_from_others() {
+async fn declared_content_length_reserves_no_memory() {
     let server = with_budget(2 * MIB).await;
     let mut idle = Vec::new();
     for _ in 0..2 {
-        idle.push(promise(&server, LARGE, MIB, 0).await);
+        idle.push(start_upload(&server, LARGE, MIB, 0).await);
     }
     assert_eq!(server.put(LARGE, &"x".repeat(MIB)).await.status, 201);
-    small_requests_go_on(&server).await;
+    assert_small_requests_succeed(&server).await;
 }
 
 #[tokio::test]
-async fn of_two_half_uploads_the_first_is_stored_and_the_last_told_to_come_back() {
+async fn older_upload_succeeds_and_newer_is_rejected_if_memory_is_full() {
     let server = with_budget(2 * MIB).await;
     // Each takes twice what has come.
-    let mut first = promise(&server, LARGE, MIB, MIB / 2).await;
-    until(&server, |used| used == MIB as u64).await;
-    let mut last = promise(&server, A, MIB, MIB / 2 - 1_000).await;
-    until(&server, |used| used == (2 * MIB - 2_000) as u64).await;
+    let mut first = start_upload(&server, LARGE, MIB, MIB / 2).await;
+    wait_for_usage(&server, |used| used == MIB as u64).await;
+    let mut last = start_upload(&server, A, MIB, MIB / 2 - 1_000).await;
+    wait_for_usage(&server, |used| used == (2 * MIB - 2_000) as u64).await;
     assert_eq!(
         server.put("/kv-store/v1/kv/small/", "x").await.status,
         201,
         "room is kept for small requests"
     );
     first.send(&vec![b'x'; MIB / 2]).await;
-    let refused = last.answer("PUT").await;
-    let problem = refused.problem(503, "overloaded");
+    let rejected = last.response("PUT").await;
+    let problem = rejected.problem(503, "overloaded");
     assert_eq!(
-        (refused.header("retry-after"), refused.header("connection")),
+        (rejected.header("retry-after"), rejected.header("connection")),
         (Some("1"), Some("close"))
     );
     assert_eq!(problem["outcome"], "not_applied");
-    assert_eq!(first.answer("PUT").await.status, 201);
+    assert_eq!(first.response("PUT").await.status, 201);
     // It would fit once, but not twice: as it arrived, and as the value that is stored.
-    promise(&server, A, MIB + 1, 0).await.answer("PUT").await.problem(413, "too-large");
+    start_upload(&server, A, MIB + 1, 0).await.response("PUT").await.problem(413, "too-large");
 }
 
 #[tokio::test]
-async fn an_upload_that_trickles_is_ended() {
+async fn trickling_upload_times_out() {
     let api = ApiOptions { body_idle_timeout: Duration::from_millis(300), ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     let (mut reading, mut writing) =
-        promise(&server, LARGE, MIB, 100_000).await.stream.into_split();
+        start_upload(&server, LARGE, MIB, 100_000).await.stream.into_split();
     let trickle = tokio::spawn(async move {
         while writing.write_all(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -167,7 +167,7 @@ async fn an_upload_that_trickles_is_ended() {
 }
 
 #[tokio::test]
-async fn heads_that_never_end_have_a_limit_of_their_own() {
+async fn incomplete_headers_use_a_separate_memory_budget() {
     let server = with_budget(MIB).await;
     let mut endless = Vec::new();
     // An eighth of the budget is for buffers, and an eighth on top of that. Each of these takes 16 KiB, so one is too many.
@@ -181,16 +181,17 @@ async fn heads_that_never_end_have_a_limit_of_their_own() {
             .await;
         endless.push(connection);
     }
-    let (refused, _, _) =
-        within(select_all(endless.iter_mut().map(|connection| Box::pin(connection.answer("GET")))))
-            .await;
-    refused.problem(503, "overloaded");
+    let (rejected, _, _) = within(select_all(
+        endless.iter_mut().map(|connection| Box::pin(connection.response("GET"))),
+    ))
+    .await;
+    rejected.problem(503, "overloaded");
     assert_eq!(server.budget.used(), 0, "requests have all of their memory");
-    small_requests_go_on(&server).await;
+    assert_small_requests_succeed(&server).await;
 }
 
 #[tokio::test]
-async fn requests_of_a_client_that_reads_no_answers_are_not_read() {
+async fn server_stops_reading_if_the_client_reads_no_responses() {
     let serve = ServeOptions { send_timeout: Duration::from_secs(60), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
     let requests = request("HEAD", "/livez", &[], b"").repeat(10_000);

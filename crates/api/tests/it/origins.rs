@@ -11,9 +11,9 @@ const PAGE: &str = "https://app.example";
 
 /// Whoever visited a page had it write to the server on the same machine, since a POST without a JSON type asks no leave (CORS).
 #[tokio::test]
-async fn a_page_of_another_site_cannot_write() {
+async fn cross_origin_page_cannot_write() {
     let server = Server::start().await;
-    let foreign: [&[(&str, &str)]; 7] = [
+    let cross_origin: [&[(&str, &str)]; 7] = [
         &[("Sec-Fetch-Site", "cross-site"), ("Origin", PAGE)],
         &[("Sec-Fetch-Site", "same-site"), ("Origin", "http://localhost:9")],
         &[("Sec-Fetch-Site", "cross-site")],
@@ -22,7 +22,7 @@ async fn a_page_of_another_site_cannot_write() {
         &[("Origin", PAGE)],
         &[("Origin", "null")],
     ];
-    for headers in foreign {
+    for headers in cross_origin {
         let form = [headers, &[("Content-Type", "application/x-www-form-urlencoded")]].concat();
         for (method, path, body) in [
             ("POST", BATCH, ITEMS),
@@ -31,10 +31,10 @@ async fn a_page_of_another_site_cannot_write() {
             ("PUT", A, b"x"),
             ("DELETE", A, b""),
         ] {
-            let answer = server.call(method, path, &form, body).await;
-            answer.problem(403, "cross-origin");
+            let response = server.call(method, path, &form, body).await;
+            response.problem(403, "cross-origin");
             assert_eq!(
-                answer.header("connection"),
+                response.header("connection"),
                 Some("close"),
                 "{method} {path}: its body is not read"
             );
@@ -43,14 +43,14 @@ async fn a_page_of_another_site_cannot_write() {
         // Its page can't read it, but the work is done.
         server.call("GET", "/kv-store/v1/backup/", headers, b"").await.problem(403, "cross-origin");
     }
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
 }
 
 #[tokio::test]
-async fn own_pages_programs_and_allowed_origins_write() {
+async fn same_origin_non_browser_and_allowed_origins_can_write() {
     let api = ApiOptions { cors_origins: vec![PAGE.into()], ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
-    let own: [&[(&str, &str)]; 6] = [
+    let allowed: [&[(&str, &str)]; 6] = [
         &[],
         &[("Sec-Fetch-Site", "same-origin"), ("Origin", "http://localhost:8000")],
         &[("Sec-Fetch-Site", "none")],
@@ -58,7 +58,7 @@ async fn own_pages_programs_and_allowed_origins_write() {
         &[("Sec-Fetch-Site", "cross-site"), ("Origin", PAGE)],
         &[("Origin", PAGE)],
     ];
-    for headers in own {
+    for headers in allowed {
         assert_eq!(server.call("POST", BATCH, headers, ITEMS).await.status, 200, "{headers:?}");
     }
     server
@@ -77,7 +77,7 @@ async fn own_pages_programs_and_allowed_origins_write() {
 
 /// No browser adds the token by itself.
 #[tokio::test]
-async fn the_token_stands_for_the_origin() {
+async fn origin_is_not_checked_if_a_token_is_required() {
     let server = Server::with(Setup { token: Some("secret"), ..Setup::default() }).await;
     let page = ("Sec-Fetch-Site", "cross-site");
     server.call("POST", BATCH, &[page], ITEMS).await.problem(401, "unauthorized");
@@ -100,15 +100,15 @@ async fn origins_with_a_wildcard_or_without_a_scheme_match() {
         ("null", true),
         (PAGE, false),
     ] {
-        let answer = server.call("POST", BATCH, &[("Origin", origin)], ITEMS).await;
+        let response = server.call("POST", BATCH, &[("Origin", origin)], ITEMS).await;
         assert_eq!(
-            (answer.status == 200, answer.header("access-control-allow-origin")),
+            (response.status == 200, response.header("access-control-allow-origin")),
             (is_allowed, is_allowed.then_some(origin))
         );
         assert!(
-            answer.headers.iter().any(|(name, value)| name == "vary" && value.contains("origin")),
+            response.headers.iter().any(|(name, value)| name == "vary" && value.contains("origin")),
             "{:?}",
-            answer.headers
+            response.headers
         );
     }
     let preflight = server

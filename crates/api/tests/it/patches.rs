@@ -2,18 +2,18 @@
 
 use serde_json::json;
 
-use crate::support::{Answer, Server};
+use crate::support::{Server, TestResponse};
 
 const A: &str = "/kv-store/v1/kv/a/";
 const MERGE: (&str, &str) = ("Content-Type", "application/merge-patch+json");
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
-async fn patch(server: &Server, headers: &[(&str, &str)], body: &str) -> Answer {
+async fn patch(server: &Server, headers: &[(&str, &str)], body: &str) -> TestResponse {
     server.call("PATCH", A, headers, body.as_bytes()).await
 }
 
 #[tokio::test]
-async fn members_are_changed_and_the_others_keep_every_digit() {
+async fn merge_changes_fields_and_preserves_number_precision() {
     let server = Server::start().await;
     patch(&server, &[MERGE], "{}").await.problem(404, "key-not-found");
     server.put_json(A, r#"{"value": {"name": "Ada", "pi": 3.140, "old": 1}, "ttl": 60}"#).await;
@@ -32,14 +32,14 @@ async fn members_are_changed_and_the_others_keep_every_digit() {
         "the expiry stays to the microsecond"
     );
     assert_eq!(server.get(A).await.json(), after);
-    let within = patch(&server, &[JSON], r#"{"merge": {"new": null, "name": "Ada"}}"#).await;
-    assert!(within.text().contains(r#""value":{"name":"Ada","pi":3.140}"#), "{}", within.text());
+    let wrapped = patch(&server, &[JSON], r#"{"merge": {"new": null, "name": "Ada"}}"#).await;
+    assert!(wrapped.text().contains(r#""value":{"name":"Ada","pi":3.140}"#), "{}", wrapped.text());
     server.put_json(A, r#"{"value": "text"}"#).await;
     patch(&server, &[MERGE], "{}").await.problem(409, "patch-does-not-fit");
 }
 
 #[tokio::test]
-async fn a_number_is_counted_from_nothing() {
+async fn increment_starts_at_zero_and_requires_an_integer() {
     let server = Server::start().await;
     let first = patch(&server, &[JSON], r#"{"increment": 5}"#).await;
     assert_eq!(
@@ -56,7 +56,7 @@ async fn a_number_is_counted_from_nothing() {
 
 /// As a program left it that counts with Redis.
 #[tokio::test]
-async fn a_number_that_is_a_text_is_counted_and_stays_one() {
+async fn incremented_string_remains_a_string() {
     let server = Server::start().await;
     server.put_json(A, r#"{"value": "5"}"#).await;
     let once = [JSON, ("Idempotency-Key", "once")];
@@ -73,7 +73,7 @@ async fn a_number_that_is_a_text_is_counted_and_stays_one() {
 }
 
 #[tokio::test]
-async fn a_limiter_ends_by_itself_and_a_session_lives_on() {
+async fn initial_ttl_applies_once_and_ttl_always_applies() {
     let server = Server::start().await;
     let first = patch(&server, &[JSON], r#"{"increment": 1, "initial_ttl": 60}"#).await.json();
     let second = patch(&server, &[JSON], r#"{"increment": 1, "initial_ttl": 3600}"#).await.json();
@@ -98,7 +98,7 @@ async fn a_limiter_ends_by_itself_and_a_session_lives_on() {
 }
 
 #[tokio::test]
-async fn a_new_value_can_leave_the_expiry() {
+async fn put_with_ttl_keep_retains_the_expiry() {
     let server = Server::start().await;
     server.put_json(A, r#"{"value": "new", "ttl": "keep"}"#).await;
     assert_eq!(server.get(A).await.json().get("expires_at"), None, "there was none to keep");
@@ -125,16 +125,16 @@ async fn a_new_value_can_leave_the_expiry() {
 
 /// None is refused, and none is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn of_64_clients_that_count_at_once_each_counts() {
+async fn concurrent_increments_are_all_applied() {
     let server = Server::start().await;
-    let answers = futures_util::future::join_all(
+    let responses = futures_util::future::join_all(
         (0..64).map(|_| patch(&server, &[JSON], r#"{"increment": 1}"#)),
     )
     .await;
-    let mut numbers: Vec<_> = answers
+    let mut numbers: Vec<_> = responses
         .iter()
-        .map(|answer| {
-            answer.json()["value"].as_i64().unwrap_or_else(|| panic!("{}", answer.text()))
+        .map(|response| {
+            response.json()["value"].as_i64().unwrap_or_else(|| panic!("{}", response.text()))
         })
         .collect();
     numbers.sort_unstable();
@@ -142,7 +142,7 @@ async fn of_64_clients_that_count_at_once_each_counts() {
 }
 
 #[tokio::test]
-async fn the_time_to_live_changes_and_the_value_stays() {
+async fn ttl_patch_does_not_change_the_value() {
     let server = Server::start().await;
     patch(&server, &[JSON], r#"{"ttl": 5}"#).await.problem(404, "key-not-found");
     server.call("PUT", A, &[("Content-Type", "image/png")], &[0xff, 0]).await;
@@ -156,7 +156,7 @@ async fn the_time_to_live_changes_and_the_value_stays() {
 }
 
 #[tokio::test]
-async fn a_repeat_gets_the_first_answer() {
+async fn idempotent_retry_replays_the_original_response() {
     let server = Server::start().await;
     let once = |key| [JSON, ("Idempotency-Key", key)];
     let first = patch(&server, &once("count"), r#"{"increment": 2}"#).await;
@@ -183,13 +183,17 @@ async fn a_repeat_gets_the_first_answer() {
 }
 
 #[tokio::test]
-async fn what_is_no_patch_is_refused_with_what_is_one() {
+async fn invalid_patches_are_rejected() {
     let server = Server::start().await;
     server.put_json(A, r#"{"value": 1}"#).await;
     for media in ["text/plain", "application/json-patch+json"] {
-        let refused = patch(&server, &[("Content-Type", media)], "{}").await;
-        refused.problem(415, "unsupported-media-type");
-        assert!(refused.header("accept-patch").is_some_and(|taken| taken.contains("merge-patch")));
+        let rejected = patch(&server, &[("Content-Type", media)], "{}").await;
+        rejected.problem(415, "unsupported-media-type");
+        assert!(
+            rejected
+                .header("accept-patch")
+                .is_some_and(|accepted| accepted.contains("merge-patch"))
+        );
     }
     for body in [
         "{}",
@@ -223,25 +227,25 @@ async fn what_is_no_patch_is_refused_with_what_is_one() {
 }
 
 #[tokio::test]
-async fn a_short_answer_has_no_value() {
+async fn minimal_response_omits_the_value() {
     let server = Server::start().await;
     let minimal = [JSON, ("Prefer", "return=minimal")];
     let put = server.call("PUT", A, &minimal, br#"{"value": {"n": 1}, "ttl": 60}"#).await;
     let patched = patch(&server, &minimal, r#"{"merge": {"n": 2}}"#).await;
-    for (answer, status, version) in [(put, 201, 1), (patched, 200, 2)] {
+    for (response, status, version) in [(put, 201, 1), (patched, 200, 2)] {
         assert_eq!(
-            (answer.status, answer.header("preference-applied")),
+            (response.status, response.header("preference-applied")),
             (status, Some("return=minimal"))
         );
-        let entry = answer.json();
+        let entry = response.json();
         assert_eq!(
             (entry.get("value"), &entry["version"], &entry["content_type"]),
             (None, &json!(version), &json!("application/json"))
         );
-        assert!(entry["expires_at"].is_string() && answer.header("etag").is_some(), "{entry}");
+        assert!(entry["expires_at"].is_string() && response.header("etag").is_some(), "{entry}");
     }
-    let whole = server
+    let full = server
         .call("PUT", A, &[JSON, ("Prefer", "return=representation")], br#"{"value": 3}"#)
         .await;
-    assert_eq!((whole.header("preference-applied"), &whole.json()["value"]), (None, &json!(3)));
+    assert_eq!((full.header("preference-applied"), &full.json()["value"]), (None, &json!(3)));
 }

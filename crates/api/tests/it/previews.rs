@@ -5,13 +5,13 @@ use serde_json::{Value, json};
 use crate::support::Server;
 
 async fn store(server: &Server, items: Vec<Value>) {
-    let answer =
+    let response =
         server.post_json("/kv-store/v1/kv/batch/", &json!({ "items": items }).to_string()).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    assert_eq!(response.status, 200, "{}", response.text());
 }
 
 #[tokio::test]
-async fn a_page_has_the_size_and_the_beginning_of_each_value() {
+async fn listing_includes_the_size_and_preview_of_each_value() {
     let server = Server::start().await;
     let cases = [
         (json!({ "key": "a text", "value": "Ada \"Lovelace\"" }), json!([14, "Ada \"", null])),
@@ -44,10 +44,10 @@ async fn a_page_has_the_size_and_the_beginning_of_each_value() {
             (&json!(cases.len()), &json!(false)),
             "{query}: {page}"
         );
-        for (entry, (item, wanted)) in page["results"].as_array().unwrap().iter().zip(&cases) {
+        for (entry, (item, expected)) in page["results"].as_array().unwrap().iter().zip(&cases) {
             assert_eq!(
                 &json!([entry["size"], entry["preview"], entry["encoding"]]),
-                wanted,
+                expected,
                 "{query}: {}",
                 item["key"]
             );
@@ -67,7 +67,7 @@ async fn a_page_has_the_size_and_the_beginning_of_each_value() {
 }
 
 #[tokio::test]
-async fn a_page_of_previews_ends_at_the_byte_limit_and_the_next_one_misses_nothing() {
+async fn preview_pages_respect_the_byte_limit_and_skip_no_keys() {
     let server = Server::start().await;
     let value = "x".repeat(65_000);
     for hundred in 0..3 {

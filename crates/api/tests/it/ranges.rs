@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Server};
+use crate::support::{Server, TestResponse};
 
-fn keys(answer: &Answer) -> Vec<String> {
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    let page = answer.json();
+fn keys(response: &TestResponse) -> Vec<String> {
+    assert_eq!(response.status, 200, "{}", response.text());
+    let page = response.json();
     let results = page["results"].as_array().unwrap();
     assert_eq!(page["count"], results.len());
     assert_eq!(
@@ -17,7 +17,7 @@ fn keys(answer: &Answer) -> Vec<String> {
     results.iter().map(|entry| entry["key"].as_str().unwrap().to_owned()).collect()
 }
 
-async fn filled() -> Server {
+async fn populated_server() -> Server {
     let server = Server::start().await;
     let items: Vec<Value> = ["a", "b1", "b2", "b3", "c", "é", "x y", "x\"y"]
         .iter()
@@ -34,9 +34,9 @@ async fn filled() -> Server {
 }
 
 #[tokio::test]
-async fn ranges_are_inclusive_and_take_every_option() {
-    let server = filled().await;
-    for (query, wanted) in [
+async fn ranges_are_inclusive_and_support_every_option() {
+    let server = populated_server().await;
+    for (query, expected) in [
         ("", vec!["a", "b1", "b2", "b3", "c", "x y", "x\"y", "é"]),
         ("?start=b1&end=b3", vec!["b1", "b2", "b3"]),
         ("?start=b2", vec!["b2", "b3", "c", "x y", "x\"y", "é"]),
@@ -57,21 +57,25 @@ async fn ranges_are_inclusive_and_take_every_option() {
         ("?contains=%25", vec![]),
         ("?contains=&prefix=c", vec!["c"]),
     ] {
-        assert_eq!(keys(&server.get(&format!("/kv-store/v1/kv/{query}")).await), wanted, "{query}");
+        assert_eq!(
+            keys(&server.get(&format!("/kv-store/v1/kv/{query}")).await),
+            expected,
+            "{query}"
+        );
         assert_eq!(
             keys(&server.get(&format!("/kv-store/v1/kv{query}")).await),
-            wanted,
+            expected,
             "without the slash: {query}"
         );
     }
 }
 
 #[tokio::test]
-async fn pages_follow_each_other_by_their_cursor() {
-    let server = filled().await;
+async fn following_cursors_lists_every_key_once() {
+    let server = populated_server().await;
     for options in ["limit=3", "limit=1&reverse=true", "limit=2&prefix=b", "limit=3&keys_only=true"]
     {
-        let whole = keys(
+        let all_keys = keys(
             &server
                 .get(&format!(
                     "/kv-store/v1/kv/?{}",
@@ -89,13 +93,13 @@ async fn pages_follow_each_other_by_their_cursor() {
             cursor = next.as_str().unwrap().bytes().map(|byte| format!("%{byte:02x}")).collect();
         }
 
-        assert_eq!(seen, whole, "{options}");
+        assert_eq!(seen, all_keys, "{options}");
     }
 }
 
 #[tokio::test]
-async fn keys_only_leaves_out_the_values() {
-    let server = filled().await;
+async fn keys_only_omits_the_values() {
+    let server = populated_server().await;
     let page = server.get("/kv-store/v1/kv/?keys_only=true&limit=1").await.json();
     let entry = page["results"][0].as_object().unwrap();
     assert_eq!((entry["key"].as_str(), entry.contains_key("value")), (Some("a"), false));
@@ -103,8 +107,8 @@ async fn keys_only_leaves_out_the_values() {
 }
 
 #[tokio::test]
-async fn bad_parameters_are_refused() {
-    let server = filled().await;
+async fn invalid_parameters_are_rejected() {
+    let server = populated_server().await;
     for query in [
         "limit=abc",
         "limit=-1",

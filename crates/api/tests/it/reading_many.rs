@@ -7,13 +7,13 @@ use crate::support::Server;
 const READ: &str = "/kv-store/v1/read/";
 
 #[tokio::test]
-async fn entries_come_in_the_order_of_the_keys() {
+async fn entries_are_returned_in_request_order() {
     let server = Server::start().await;
     server.put("/kv-store/v1/kv/a/", "1").await;
     server.put("/kv-store/v1/kv/b/", "2").await;
-    let answer = server.post_json(READ, r#"{"keys": ["b", "none", "a", "b"]}"#).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    let results = answer.json()["results"].clone();
+    let response = server.post_json(READ, r#"{"keys": ["b", "none", "a", "b"]}"#).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    let results = response.json()["results"].clone();
     let values: Vec<_> =
         results.as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
     assert_eq!(values, [json!("2"), json!(null), json!("1"), json!("2")]);
@@ -28,7 +28,7 @@ async fn entries_come_in_the_order_of_the_keys() {
 }
 
 #[tokio::test]
-async fn bad_reads_are_refused() {
+async fn invalid_multi_key_reads_are_rejected() {
     let server = Server::start().await;
     for (body, pointers) in [
         (r#"{"keys": ["a", "", 5]}"#, &["/keys/1", "/keys/2"][..]),
@@ -38,14 +38,14 @@ async fn bad_reads_are_refused() {
         (r#"{"keys": [], "more": 1}"#, &["/more"]),
         (r#"{"keys": [], "keys": []}"#, &["/keys"]),
     ] {
-        let answer = server.post_json(READ, body).await;
-        answer.problem(400, "bad-body");
-        assert_eq!(answer.pointers(), pointers, "{body}");
+        let response = server.post_json(READ, body).await;
+        response.problem(400, "bad-body");
+        assert_eq!(response.pointers(), pointers, "{body}");
     }
     let keys: Vec<String> = (0..1_001).map(|at| at.to_string()).collect();
-    let answer = server.post_json(READ, &json!({"keys": keys}).to_string()).await;
-    answer.problem(400, "bad-body");
-    assert!(answer.text().contains("1000"), "the limit is named: {}", answer.text());
+    let response = server.post_json(READ, &json!({"keys": keys}).to_string()).await;
+    response.problem(400, "bad-body");
+    assert!(response.text().contains("1000"), "the limit is named: {}", response.text());
     assert_eq!(server.post_json(READ, &json!({"keys": keys[1..]}).to_string()).await.status, 200);
     server.post_json(READ, "{\"keys\": [").await.problem(400, "bad-json");
     server

@@ -18,19 +18,19 @@ fn body(expected: u64, items: &[Value]) -> String {
 }
 
 #[tokio::test]
-async fn entries_come_back_as_they_were() {
+async fn restore_preserves_values_and_metadata() {
     let server = Server::start().await;
     let mut expiring = entry("b", 7);
     expiring["expires_at"] = "2026-12-01T00:00:00.000000Z".into();
     let items = [entry("a", 9), expiring];
-    let answer = server.post_json(RESTORE, &body(0, &items)).await;
+    let response = server.post_json(RESTORE, &body(0, &items)).await;
     assert_eq!(
-        (answer.status, answer.json()),
+        (response.status, response.json()),
         (200, json!({"count": 2, "applied_revision": 9})),
         "{}",
-        answer.text()
+        response.text()
     );
-    assert_eq!(server.everything().await["results"], json!(items));
+    assert_eq!(server.list_all().await["results"], json!(items));
     // The same again, by a client that did not see the answer.
     let again = server.post_json("/kv-store/v1/restore", &body(0, &items)).await;
     assert_eq!(again.json(), json!({"count": 2, "applied_revision": 9}), "{}", again.text());
@@ -41,24 +41,24 @@ async fn entries_come_back_as_they_were() {
 }
 
 #[tokio::test]
-async fn a_store_that_was_written_to_is_not_restored_into() {
+async fn restore_is_rejected_after_another_write() {
     let server = Server::start().await;
     server.put("/kv-store/v1/kv/a/", "x").await;
-    let before = server.everything().await;
-    let answer = server.post_json(RESTORE, &body(0, &[entry("b", 7)])).await;
-    let problem = answer.problem(412, "precondition-failed");
+    let before = server.list_all().await;
+    let response = server.post_json(RESTORE, &body(0, &[entry("b", 7)])).await;
+    let problem = response.problem(412, "precondition-failed");
     assert!(
         problem["detail"].as_str().unwrap().contains("last applied revision is 1, not 0"),
         "{problem}"
     );
-    let answer = server.post_json(RESTORE, &body(1, &[entry("b", 7), entry("a", 8)])).await;
-    answer.problem(412, "precondition-failed");
-    assert_eq!(answer.pointers(), ["/items/1/key"]);
-    assert_eq!(server.everything().await, before);
+    let response = server.post_json(RESTORE, &body(1, &[entry("b", 7), entry("a", 8)])).await;
+    response.problem(412, "precondition-failed");
+    assert_eq!(response.pointers(), ["/items/1/key"]);
+    assert_eq!(server.list_all().await, before);
 }
 
 #[tokio::test]
-async fn every_fault_of_an_entry_is_named() {
+async fn invalid_entry_error_points_to_the_field() {
     let server = Server::start().await;
     let with = |name: &str, value: Value| {
         let mut entry = entry("k", 7);
@@ -91,9 +91,9 @@ async fn every_fault_of_an_entry_is_named() {
         (with("ttl", json!(7)), "/items/0/ttl"),
     ];
     for (entry, pointer) in cases {
-        let answer = server.post_json(RESTORE, &body(0, std::slice::from_ref(&entry))).await;
-        answer.problem(400, "bad-body");
-        assert_eq!(answer.pointers(), [pointer], "{entry} was answered {}", answer.text());
+        let response = server.post_json(RESTORE, &body(0, std::slice::from_ref(&entry))).await;
+        response.problem(400, "bad-body");
+        assert_eq!(response.pointers(), [pointer], "{entry} was answered {}", response.text());
     }
     for (body, pointers) in [
         ("{}".to_owned(), vec!["/if_applied_revision", "/items"]),
@@ -104,9 +104,9 @@ async fn every_fault_of_an_entry_is_named() {
             vec!["/if_applied_revision"],
         ),
     ] {
-        let answer = server.post_json(RESTORE, &body).await;
-        answer.problem(400, "bad-body");
-        assert_eq!(answer.pointers(), pointers, "{body} was answered {}", answer.text());
+        let response = server.post_json(RESTORE, &body).await;
+        response.problem(400, "bad-body");
+        assert_eq!(response.pointers(), pointers, "{body} was answered {}", response.text());
     }
-    assert_eq!(server.everything().await["count"], 0);
+    assert_eq!(server.list_all().await["count"], 0);
 }

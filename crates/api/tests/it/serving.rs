@@ -6,7 +6,7 @@ use kvstore_api::{ApiOptions, ConnectionLimit, ServeOptions};
 use kvstore_service::Limits;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Connection, DEADLINE, Mode, Server, Setup, request, within};
+use crate::support::{Connection, DEADLINE, Server, Setup, StoreMode, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
@@ -19,36 +19,36 @@ async fn with_connections(max_connections: usize) -> Server {
 }
 
 /// Asks for a key that is not there.
-async fn asks(connection: &mut Connection) {
+async fn assert_usable(connection: &mut Connection) {
     connection.send(&request("GET", A, &[], b"")).await;
-    connection.answer("GET").await.problem(404, "key-not-found");
+    connection.response("GET").await.problem(404, "key-not-found");
 }
 
 /// Whoever held all connections kept everybody else out, supervisors included.
 #[tokio::test]
-async fn a_new_connection_takes_the_place_of_the_one_idle_longest() {
+async fn new_connection_evicts_the_longest_idle_one() {
     let server = with_connections(3).await;
     let [mut first, mut second] = [server.connect().await, server.connect().await];
-    asks(&mut first).await;
-    asks(&mut second).await;
-    asks(&mut first).await;
+    assert_usable(&mut first).await;
+    assert_usable(&mut second).await;
+    assert_usable(&mut first).await;
     let mut slow = server.connect().await;
     slow.send(b"GET /livez HTTP/1.1\r\nHost: loc").await;
     let mut third = server.connect().await;
-    asks(&mut third).await;
+    assert_usable(&mut third).await;
     assert!(second.closed().await.is_empty(), "it was idle longest");
-    asks(&mut first).await;
-    asks(&mut third).await;
+    assert_usable(&mut first).await;
+    assert_usable(&mut third).await;
     let mut fourth = server.connect().await;
-    asks(&mut fourth).await;
+    assert_usable(&mut fourth).await;
     assert!(slow.closed().await.is_empty(), "a head that does not end is no work");
     for connection in [&mut first, &mut third, &mut fourth] {
-        asks(connection).await;
+        assert_usable(connection).await;
     }
 }
 
 #[tokio::test]
-async fn an_answer_that_is_read_slowly_is_not_cut_for_a_new_connection() {
+async fn slow_reader_is_not_evicted_for_a_new_connection() {
     let server = with_connections(2).await;
     let value = vec![b'x'; 15 << 20];
     assert_eq!(server.call("PUT", A, &[("Content-Type", "text/plain")], &value).await.status, 201);
@@ -60,14 +60,14 @@ async fn an_answer_that_is_read_slowly_is_not_cut_for_a_new_connection() {
         assert_eq!(server.get("/kv-store/v1/kv/?limit=1&keys_only=true").await.status, 200);
     }
     assert!(idle.closed().await.is_empty());
-    assert!(slow.answer("GET").await.body == value, "the whole value comes");
+    assert!(slow.response("GET").await.body == value, "the whole value comes");
 }
 
 #[tokio::test]
-async fn probes_are_answered_while_requests_are_under_way_on_all_connections() {
+async fn probes_are_served_while_all_connections_are_busy() {
     let server = with_connections(2).await;
-    let go_on = CancellationToken::new();
-    server.store.set(Mode::Waits(go_on.clone()));
+    let release = CancellationToken::new();
+    server.store.set(StoreMode::Waits(release.clone()));
     let mut busy = Vec::new();
     for _ in 0..2 {
         let before = server.budget.used();
@@ -81,10 +81,10 @@ async fn probes_are_answered_while_requests_are_under_way_on_all_connections() {
         .await;
         busy.push(connection);
     }
-    let refused = server.call("PUT", "/kv-store/v1/kv/b/", &[], b"x").await;
-    assert_eq!(refused.problem(503, "overloaded")["outcome"], "not_applied");
+    let rejected = server.call("PUT", "/kv-store/v1/kv/b/", &[], b"x").await;
+    assert_eq!(rejected.problem(503, "overloaded")["outcome"], "not_applied");
     assert_eq!(
-        (refused.header("retry-after"), refused.header("connection")),
+        (rejected.header("retry-after"), rejected.header("connection")),
         (Some("1"), Some("close"))
     );
     // More than there are places for probes; they only connect.
@@ -95,26 +95,26 @@ async fn probes_are_answered_while_requests_are_under_way_on_all_connections() {
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"] {
         let mut probe = server.connect().await;
         probe.send(&request("GET", path, &[], b"")).await;
-        let answer = probe.answer("GET").await;
+        let response = probe.response("GET").await;
         assert_eq!(
-            (answer.status, answer.header("connection")),
+            (response.status, response.header("connection")),
             (200, Some("close")),
             "{path}: {}",
-            answer.text()
+            response.text()
         );
         assert!(probe.closed().await.is_empty(), "{path}: one request");
     }
-    server.store.set(Mode::Works);
-    go_on.cancel();
+    server.store.set(StoreMode::Works);
+    release.cancel();
     for connection in &mut busy {
-        assert!(matches!(connection.answer("PUT").await.status, 200 | 201));
+        assert!(matches!(connection.response("PUT").await.status, 200 | 201));
     }
     within(async { while server.get(A).await.status != 200 {} }).await;
 }
 
 /// A few bytes a second on each connection kept everybody else out.
 #[tokio::test]
-async fn bodies_that_stall_on_all_connections_give_way() {
+async fn stalled_uploads_are_evicted_at_the_connection_limit() {
     let api = ApiOptions { body_idle_timeout: 10 * DEADLINE, ..ApiOptions::default() };
     let serve = ServeOptions { connections: ConnectionLimit::new(2), ..ServeOptions::default() };
     let limits = Limits { requests_max: 1, ..Limits::default() };
@@ -131,19 +131,19 @@ async fn bodies_that_stall_on_all_connections_give_way() {
         }
     })
     .await;
-    let refused = stalled[0].answer("PUT").await;
-    refused.problem(503, "overloaded");
-    assert_eq!(server.everything().await["count"], 1);
+    let rejected = stalled[0].response("PUT").await;
+    rejected.problem(503, "overloaded");
+    assert_eq!(server.list_all().await["count"], 1);
 }
 
 #[tokio::test]
-async fn a_shutdown_finishes_what_is_under_way() {
+async fn shutdown_completes_in_flight_requests() {
     let server = Server::start().await;
-    let go_on = CancellationToken::new();
+    let release = CancellationToken::new();
     let mut idle = server.connect().await;
     idle.send(&request("GET", "/livez", &[], b"")).await;
-    assert_eq!(idle.answer("GET").await.status, 200);
-    server.store.set(Mode::Waits(go_on.clone()));
+    assert_eq!(idle.response("GET").await.status, 200);
+    server.store.set(StoreMode::Waits(release.clone()));
     let mut busy = server.connect().await;
     busy.send(&request("PUT", A, &[], b"x")).await;
     within(async {
@@ -154,17 +154,17 @@ async fn a_shutdown_finishes_what_is_under_way() {
     .await;
     server.stop();
     assert!(idle.closed().await.is_empty(), "an idle connection is closed at once");
-    go_on.cancel();
-    let answer = busy.answer("PUT").await;
-    assert_eq!((answer.status, answer.header("connection")), (201, Some("close")));
-    assert_eq!(server.ended().await, 0, "no connection was cut");
+    release.cancel();
+    let response = busy.response("PUT").await;
+    assert_eq!((response.status, response.header("connection")), (201, Some("close")));
+    assert_eq!(server.wait_for_exit().await, 0, "no connection was cut");
 }
 
 #[tokio::test]
-async fn a_drain_has_an_end() {
+async fn shutdown_closes_connections_after_the_drain_timeout() {
     let serve = ServeOptions { drain: Duration::from_millis(100), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
-    server.store.set(Mode::Waits(CancellationToken::new()));
+    server.store.set(StoreMode::Waits(CancellationToken::new()));
     let mut busy = server.connect().await;
     busy.send(&request("PUT", A, &[], b"x")).await;
     within(async {
@@ -174,7 +174,7 @@ async fn a_drain_has_an_end() {
     })
     .await;
     server.stop();
-    assert_eq!(server.ended().await, 1, "the connection that hangs was cut");
+    assert_eq!(server.wait_for_exit().await, 1, "the connection that hangs was cut");
     assert!(busy.closed().await.is_empty());
 }
 
@@ -186,12 +186,12 @@ fn idle_connections_outlive_those_of_proxies() {
         "/../../examples/nginx/nginx.conf"
     ))
     .unwrap();
-    let kept = example.lines().find_map(|line| {
+    let proxy_timeout = example.lines().find_map(|line| {
         line.trim().strip_prefix("keepalive_timeout ")?.strip_suffix("s;")?.parse().ok()
     });
-    let kept = Duration::from_secs(kept.expect("the example sets it"));
+    let proxy_timeout = Duration::from_secs(proxy_timeout.expect("the example sets it"));
     // nginx's default, and that of AWS's balancers.
-    let longest = kept.max(Duration::from_secs(60));
+    let longest = proxy_timeout.max(Duration::from_secs(60));
     let idle = ServeOptions::default().header_timeout;
     assert!(
         idle >= longest + Duration::from_secs(15),

@@ -8,8 +8,8 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_api::{ApiOptions, App, ServeOptions, serve};
-use kvstore_embedded::open_memory_within;
-use kvstore_service::{Budget, Held, Limits, Service, Status, Store, StoreError};
+use kvstore_embedded::open_memory_with_budget;
+use kvstore_service::{Budget, Limits, Reserved, Service, Status, Store, StoreError};
 use kvstore_storage::{Checkpoint, ManualClock};
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -54,12 +54,12 @@ impl Default for Setup {
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) clock: Arc<ManualClock>,
-    pub(crate) store: Arc<Faulty>,
+    pub(crate) store: Arc<FaultyStore>,
     pub(crate) budget: Budget,
     shutdown: CancellationToken,
     task: Option<JoinHandle<std::io::Result<usize>>>,
     /// Reads the tokens again and again.
-    keeping: JoinHandle<()>,
+    token_refresher: JoinHandle<()>,
 }
 
 impl Server {
@@ -70,21 +70,22 @@ impl Server {
     pub(crate) async fn with(setup: Setup) -> Self {
         let clock = Arc::new(ManualClock::at(START));
         let budget = Budget::new(setup.budget);
-        let inner = open_memory_within(budget.clone(), clock.clone()).unwrap();
-        let store = Arc::new(Faulty { inner, mode: Mutex::new(Mode::Works) });
+        let inner = open_memory_with_budget(budget.clone(), clock.clone()).unwrap();
+        let store = Arc::new(FaultyStore { inner, mode: Mutex::new(StoreMode::Works) });
         let service =
             Service::new(store.clone(), budget.clone(), setup.limits).with_clock(clock.clone());
         if let Some(token) = setup.token {
-            service.known_tokens().set_own(token);
+            service.token_cache().set_root(token);
         }
-        service.learn_tokens(Consistency::Linearizable).await;
-        let keeping = tokio::spawn(service.clone().keep_tokens(CancellationToken::new()));
+        service.reload_tokens(Consistency::Linearizable).await;
+        let token_refresher =
+            tokio::spawn(service.clone().run_token_reloader(CancellationToken::new()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
         let app = App::new(service, setup.api);
         let task = tokio::spawn(serve(listener, app, setup.serve, shutdown.clone()));
-        Self { address, clock, store, budget, shutdown, task: Some(task), keeping }
+        Self { address, clock, store, budget, shutdown, task: Some(task), token_refresher }
     }
 
     /// Asks the server to stop, without waiting.
@@ -93,7 +94,7 @@ impl Server {
     }
 
     /// Waits for the server's end: how many connections it cut.
-    pub(crate) async fn ended(mut self) -> usize {
+    pub(crate) async fn wait_for_exit(mut self) -> usize {
         within(self.task.take().unwrap()).await.unwrap().unwrap()
     }
 
@@ -111,47 +112,47 @@ impl Server {
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> Answer {
+    ) -> TestResponse {
         let mut connection = self.connect().await;
         connection.send(&request(method, path, headers, body)).await;
-        connection.answer(method).await
+        connection.response(method).await
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> TestResponse {
         self.call("GET", path, &[], b"").await
     }
 
-    pub(crate) async fn put(&self, path: &str, value: &str) -> Answer {
+    pub(crate) async fn put(&self, path: &str, value: &str) -> TestResponse {
         self.call("PUT", path, &[("Content-Type", "text/plain")], value.as_bytes()).await
     }
 
-    pub(crate) async fn put_json(&self, path: &str, body: &str) -> Answer {
+    pub(crate) async fn put_json(&self, path: &str, body: &str) -> TestResponse {
         self.call("PUT", path, &[("Content-Type", "application/json")], body.as_bytes()).await
     }
 
-    pub(crate) async fn post_json(&self, path: &str, body: &str) -> Answer {
+    pub(crate) async fn post_json(&self, path: &str, body: &str) -> TestResponse {
         self.call("POST", path, &[("Content-Type", "application/json")], body.as_bytes()).await
     }
 
     /// Sends bytes as they are and reads one answer.
-    pub(crate) async fn raw(&self, bytes: &[u8]) -> Answer {
+    pub(crate) async fn raw(&self, bytes: &[u8]) -> TestResponse {
         let mut connection = self.connect().await;
         connection.send(bytes).await;
-        connection.answer("GET").await
+        connection.response("GET").await
     }
 
     /// All that is stored, to show that nothing changed.
-    pub(crate) async fn everything(&self) -> Value {
-        let answer = self.get("/kv-store/v1/kv/").await;
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        answer.json()
+    pub(crate) async fn list_all(&self) -> Value {
+        let response = self.get("/kv-store/v1/kv/").await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
         self.shutdown.cancel();
-        self.keeping.abort();
+        self.token_refresher.abort();
         if let Some(task) = self.task.take() {
             task.abort();
         }
@@ -165,18 +166,18 @@ pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
 
 /// A request as bytes.
 pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
-    let mut head = format!("{method} {path} HTTP/1.1\r\n");
+    let mut header_text = format!("{method} {path} HTTP/1.1\r\n");
     if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host")) {
-        head.push_str("Host: localhost\r\n");
+        header_text.push_str("Host: localhost\r\n");
     }
     for (name, value) in headers {
-        head.push_str(&format!("{name}: {value}\r\n"));
+        header_text.push_str(&format!("{name}: {value}\r\n"));
     }
     if !body.is_empty() || matches!(method, "PUT" | "POST" | "PATCH") {
-        head.push_str(&format!("Content-Length: {}\r\n", body.len()));
+        header_text.push_str(&format!("Content-Length: {}\r\n", body.len()));
     }
-    head.push_str("\r\n");
-    [head.as_bytes(), body].concat()
+    header_text.push_str("\r\n");
+    [header_text.as_bytes(), body].concat()
 }
 
 /// One connection.
@@ -193,11 +194,11 @@ impl Connection {
 
     /// Reads more; `false` at the end.
     async fn fill(&mut self) -> bool {
-        let mut piece = vec![0; 64 << 10];
-        match within(self.stream.read(&mut piece)).await {
+        let mut chunk = vec![0; 64 << 10];
+        match within(self.stream.read(&mut chunk)).await {
             Ok(0) | Err(_) => false,
             Ok(length) => {
-                self.buffer.extend_from_slice(&piece[..length]);
+                self.buffer.extend_from_slice(&chunk[..length]);
                 true
             }
         }
@@ -229,7 +230,7 @@ impl Connection {
     }
 
     /// Reads one answer to a request with this method.
-    pub(crate) async fn answer(&mut self, method: &str) -> Answer {
+    pub(crate) async fn response(&mut self, method: &str) -> TestResponse {
         let mut line = self.line().await;
         while line.starts_with("HTTP/1.1 100") {
             assert_eq!(self.line().await, "");
@@ -242,25 +243,25 @@ impl Connection {
             let Some((name, value)) = line.split_once(':') else { break };
             headers.push((name.to_lowercase(), value.trim().to_owned()));
         }
-        let mut answer = Answer { status, headers, body: Vec::new() };
+        let mut response = TestResponse { status, headers, body: Vec::new() };
         if method == "HEAD" || status == 204 || status == 304 {
-            return answer;
+            return response;
         }
-        if answer.header("transfer-encoding") == Some("chunked") {
+        if response.header("transfer-encoding") == Some("chunked") {
             loop {
                 let size = usize::from_str_radix(&self.line().await, 16).unwrap();
                 let chunk = self.bytes(size).await;
-                answer.body.extend_from_slice(&chunk);
+                response.body.extend_from_slice(&chunk);
                 assert_eq!(self.line().await, "");
                 if size == 0 {
-                    return answer;
+                    return response;
                 }
             }
         }
         let length =
-            answer.header("content-length").expect("an answer tells its length").parse().unwrap();
-        answer.body = self.bytes(length).await;
-        answer
+            response.header("content-length").expect("an answer tells its length").parse().unwrap();
+        response.body = self.bytes(length).await;
+        response
     }
 
     /// Waits until the server closes the connection; returns what came before.
@@ -272,13 +273,13 @@ impl Connection {
 
 /// An answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
     }
@@ -300,10 +301,10 @@ impl Answer {
         let problem = self.json();
         assert_eq!(problem["status"], status, "{problem}");
         assert_eq!(problem["type"], format!("urn:kvstore:problem:{slug}"), "{problem}");
-        for member in ["title", "detail", "request_id"] {
+        for field in ["title", "detail", "request_id"] {
             assert!(
-                problem[member].as_str().is_some_and(|text| !text.is_empty()),
-                "{member} in {problem}"
+                problem[field].as_str().is_some_and(|text| !text.is_empty()),
+                "{field} in {problem}"
             );
         }
         problem
@@ -312,14 +313,14 @@ impl Answer {
     /// The pointers of a problem's faults.
     pub(crate) fn pointers(&self) -> Vec<String> {
         let problem = self.json();
-        let faults = problem["errors"].as_array().cloned().unwrap_or_default();
-        faults.iter().map(|fault| fault["pointer"].as_str().unwrap().to_owned()).collect()
+        let errors = problem["errors"].as_array().cloned().unwrap_or_default();
+        errors.iter().map(|error| error["pointer"].as_str().unwrap().to_owned()).collect()
     }
 }
 
 /// How the store behaves.
 #[derive(Clone)]
-pub(crate) enum Mode {
+pub(crate) enum StoreMode {
     Works,
     /// Every call fails like this.
     Fails(StoreError),
@@ -330,13 +331,13 @@ pub(crate) enum Mode {
 }
 
 /// A store that fails on request.
-pub(crate) struct Faulty {
+pub(crate) struct FaultyStore {
     inner: Arc<dyn Store>,
-    mode: Mutex<Mode>,
+    mode: Mutex<StoreMode>,
 }
 
-impl Faulty {
-    pub(crate) fn set(&self, mode: Mode) {
+impl FaultyStore {
+    pub(crate) fn set(&self, mode: StoreMode) {
         *self.mode.lock().unwrap() = mode;
     }
 
@@ -344,10 +345,10 @@ impl Faulty {
         // Copied out: a panic under the lock would poison it for what comes after.
         let mode = self.mode.lock().unwrap().clone();
         let wait = match mode {
-            Mode::Works => None,
-            Mode::Fails(error) => return Err(error),
-            Mode::Panics => panic!("a panic with a secret"),
-            Mode::Waits(token) => Some(token),
+            StoreMode::Works => None,
+            StoreMode::Fails(error) => return Err(error),
+            StoreMode::Panics => panic!("a panic with a secret"),
+            StoreMode::Waits(token) => Some(token),
         };
         if let Some(token) = wait {
             token.cancelled().await;
@@ -357,7 +358,7 @@ impl Faulty {
 }
 
 #[async_trait]
-impl Store for Faulty {
+impl Store for FaultyStore {
     async fn read(
         &self,
         key: &Key,
@@ -372,7 +373,7 @@ impl Store for Faulty {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
         self.gate().await?;
         self.inner.read_many(keys, consistency).await
     }
@@ -381,7 +382,7 @@ impl Store for Faulty {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
+    ) -> Result<Reserved<Page>, StoreError> {
         self.gate().await?;
         self.inner.read_range(scan, consistency).await
     }
@@ -414,7 +415,7 @@ impl Store for Faulty {
     }
 
     async fn probe(&self) -> Result<Duration, StoreError> {
-        if let Mode::Fails(error) = &*self.mode.lock().unwrap() {
+        if let StoreMode::Fails(error) = &*self.mode.lock().unwrap() {
             return Err(error.clone());
         }
         self.inner.probe().await

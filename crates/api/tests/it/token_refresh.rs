@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_embedded::open_memory_within;
+use kvstore_embedded::open_memory_with_budget;
 use kvstore_service::{
-    Budget, Demand, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated,
+    Budget, Demand, Grant, Limits, NewToken, Permission, Reason, Service, Unauthenticated,
 };
 use kvstore_storage::{Clock, ManualClock};
 use kvstore_types::{Consistency, Key, Projection, Timestamp};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::{
     access::{call, start, token},
-    support::{Mode, START, within},
+    support::{START, StoreMode, within},
 };
 
 /// A clock whose monotonic count does not follow the system clock.
@@ -30,26 +30,26 @@ impl Clock for SteppedClock {
 
 /// Two nodes over one store.
 fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
-    let store = open_memory_within(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
+    let store = open_memory_with_budget(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
     [(); 2].map(|()| {
         let service = Service::new(store.clone(), budget.clone(), Limits::default())
             .with_clock(clock.clone());
-        service.known_tokens().set_own("own");
+        service.token_cache().set_root("own");
         service
     })
 }
 
 /// Makes a token for five minutes.
 async fn new_token(service: &Service, name: String) -> String {
-    let grant = Grant { rights: vec![Right::Read], prefixes: vec!["a".repeat(200).into()] };
+    let grant = Grant { rights: vec![Permission::Read], prefixes: vec!["a".repeat(200).into()] };
     let token =
         NewToken { name, grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
-    let own = service.known_tokens().caller(Some(b"own")).unwrap();
-    service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap().1
+    let root = service.token_cache().caller(Some(b"own")).unwrap();
+    service.enter(&root, Demand::Control).unwrap().create_token(token).await.unwrap().1
 }
 
 #[tokio::test]
-async fn two_hundred_tokens_are_not_refused_while_the_memory_budget_is_used_up() {
+async fn tokens_are_loaded_even_if_the_memory_budget_is_exhausted() {
     let budget = Budget::new(1 << 20);
     let [first, second] = nodes(&budget, &Arc::new(SteppedClock(ManualClock::at(START))));
     let mut secrets = Vec::new();
@@ -57,36 +57,37 @@ async fn two_hundred_tokens_are_not_refused_while_the_memory_budget_is_used_up()
         secrets.push(new_token(&first, format!("t{number}")).await);
     }
     let _all: Vec<_> = std::iter::from_fn(|| budget.reserve(1024)).collect();
-    second.learn_tokens(Consistency::Linearizable).await;
+    second.reload_tokens(Consistency::Linearizable).await;
     let key = Key::new(&"a".repeat(200)).unwrap();
     for secret in secrets {
-        let caller = second.known_tokens().caller(Some(secret.as_bytes())).unwrap();
+        let caller = second.token_cache().caller(Some(secret.as_bytes())).unwrap();
         let session = second.enter(&caller, Demand::Entries { bytes: 0 }).unwrap();
         session.read_value(&key, Projection::Full, Consistency::Linearizable).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn tokens_and_links_do_not_outlive_their_end_after_the_clock_was_set() {
+async fn tokens_and_signed_urls_expire_after_a_clock_step() {
     let clock = Arc::new(SteppedClock(ManualClock::at(START)));
     let [service, _] = nodes(&Budget::default(), &clock);
     let secret = new_token(&service, "a".into()).await;
-    let own = service.known_tokens().caller(Some(b"own")).unwrap();
-    let signature = service.enter(&own, Demand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
-    let refusals = || {
+    let root = service.token_cache().caller(Some(b"own")).unwrap();
+    let signature =
+        service.enter(&root, Demand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
+    let rejections = || {
         [
-            service.known_tokens().caller(Some(secret.as_bytes())).err(),
-            service.caller_of_link(&["/a".into()], &signature).err(),
+            service.token_cache().caller(Some(secret.as_bytes())).err(),
+            service.verify_signed_url(&["/a".into()], &signature).err(),
         ]
     };
-    assert_eq!(refusals(), [None; 2]);
+    assert_eq!(rejections(), [None; 2]);
     clock.0.advance(Duration::from_secs(600));
-    service.learn_tokens(Consistency::Linearizable).await;
-    assert_eq!(refusals(), [Some(Unauthenticated::Unknown); 2]);
+    service.reload_tokens(Consistency::Linearizable).await;
+    assert_eq!(rejections(), [Some(Unauthenticated::Unknown); 2]);
 }
 
 #[tokio::test]
-async fn metrics_are_served_while_the_tokens_can_not_be_read() {
+async fn metrics_are_served_while_tokens_are_unreadable() {
     let server = start().await;
     let scraper = token(&server, json!({ "name": "m", "grants": [{ "rights": ["read"] }, { "rights": ["metrics"] }], "ttl": 60 })).await;
     let reader = token(&server, json!({ "name": "r", "rights": ["read"] })).await;
@@ -94,7 +95,7 @@ async fn metrics_are_served_while_the_tokens_can_not_be_read() {
         call(&server, &reader, "POST", "/kv-store/v1/links/", r#"{"path":"/kv-store/v1/access/"}"#)
             .await
             .json();
-    server.store.set(Mode::Fails(Reason::NoLeader.into()));
+    server.store.set(StoreMode::Fails(Reason::NoLeader.into()));
     within(async {
         while call(&server, &scraper, "GET", "/kv-store/v1/access/", "").await.status != 503 {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -9,7 +9,7 @@ use crate::support::{Server, request};
 const A: &str = "/kv-store/v1/kv/a/";
 
 #[tokio::test]
-async fn a_value_is_created_updated_read_and_deleted() {
+async fn value_is_created_updated_read_and_deleted() {
     let server = Server::start().await;
     let created = server.put_json("/kv-store/v1/kv/user:1/", r#"{"value": "Ada"}"#).await;
     assert_eq!(created.status, 201, "{}", created.text());
@@ -43,7 +43,7 @@ async fn a_value_is_created_updated_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn any_media_type_but_json_is_the_value_itself() {
+async fn non_json_body_is_stored_as_the_raw_value() {
     let server = Server::start().await;
     let body = br#"{"value": "x"}"#;
     for media in [
@@ -66,7 +66,7 @@ async fn any_media_type_but_json_is_the_value_itself() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_not_text_travel_as_base64() {
+async fn binary_value_is_base64_encoded_in_json() {
     let server = Server::start().await;
     let bytes = [0, 0xff, 0xfe, 1];
     server.call("PUT", A, &[], &bytes).await;
@@ -100,7 +100,7 @@ async fn bytes_that_are_not_text_travel_as_base64() {
 }
 
 #[tokio::test]
-async fn an_empty_value_is_a_value() {
+async fn empty_value_is_stored() {
     let server = Server::start().await;
     assert_eq!(server.put(A, "").await.status, 201);
     assert_eq!(server.get(A).await.json()["value"], "");
@@ -118,7 +118,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
         connection
             .send(&[request("HEAD", path, &[], b""), request("GET", "/livez", &[], b"")].concat())
             .await;
-        let head = connection.answer("HEAD").await;
+        let head = connection.response("HEAD").await;
         assert_eq!(head.status, 200);
         for (name, value) in &get.headers {
             match head.header(name) {
@@ -130,7 +130,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
             }
         }
         assert_eq!(
-            connection.answer("GET").await.text(),
+            connection.response("GET").await.text(),
             "ok\n",
             "nothing follows the head at {path}"
         );
@@ -141,7 +141,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
 }
 
 #[tokio::test]
-async fn a_time_to_live_ends_and_is_cleared_by_a_put_without_one() {
+async fn ttl_expires_the_key_and_put_without_ttl_clears_it() {
     let server = Server::start().await;
     let put = server.put_json(A, r#"{"value": "x", "ttl": 60}"#).await;
     assert_eq!(put.json()["expires_at"], "2026-11-22T21:01:00.000000Z");
@@ -161,7 +161,7 @@ async fn a_time_to_live_ends_and_is_cleared_by_a_put_without_one() {
 }
 
 #[tokio::test]
-async fn keys_with_slashes_dots_and_odd_characters_are_keys() {
+async fn keys_may_contain_slashes_dots_and_special_characters() {
     let server = Server::start().await;
     for (path, key) in [
         ("a/b/", "a/b"),
@@ -207,15 +207,15 @@ async fn keys_with_slashes_dots_and_odd_characters_are_keys() {
 }
 
 #[tokio::test]
-async fn idempotency_keys_give_the_first_answer_again() {
+async fn idempotency_key_replays_the_original_response() {
     let server = Server::start().await;
     let headers = [("Idempotency-Key", "k-1")];
     let first = server.call("PUT", A, &headers, b"one").await;
     server.put(A, "two").await;
-    let repeat = server.call("PUT", A, &headers, b"one").await;
-    assert_eq!((repeat.status, repeat.json()), (201, first.json()));
+    let retry = server.call("PUT", A, &headers, b"one").await;
+    assert_eq!((retry.status, retry.json()), (201, first.json()));
     assert_eq!(
-        (first.header("idempotency-replayed"), repeat.header("idempotency-replayed")),
+        (first.header("idempotency-replayed"), retry.header("idempotency-replayed")),
         (None, Some("true"))
     );
     assert_eq!(server.get(A).await.json()["value"], "two", "the repeat changed nothing");
@@ -223,12 +223,12 @@ async fn idempotency_keys_give_the_first_answer_again() {
 
     let headers = [("Idempotency-Key", "k-2")];
     assert_eq!(server.call("DELETE", A, &headers, b"").await.status, 204);
-    let repeat = server.call("DELETE", A, &headers, b"").await;
-    assert_eq!((repeat.status, repeat.header("idempotency-replayed")), (204, Some("true")));
+    let retry = server.call("DELETE", A, &headers, b"").await;
+    assert_eq!((retry.status, retry.header("idempotency-replayed")), (204, Some("true")));
 }
 
 #[tokio::test]
-async fn stale_reads_say_how_far_they_reach() {
+async fn stale_reads_report_the_applied_revision() {
     let server = Server::start().await;
     let revision = server.put(A, "x").await.json()["revision"].to_string();
     for path in [
@@ -252,7 +252,7 @@ async fn stale_reads_say_how_far_they_reach() {
 }
 
 #[tokio::test]
-async fn a_large_value_comes_back_whole_in_every_form() {
+async fn large_value_round_trips_in_every_format() {
     let server = Server::start().await;
     let value: Vec<u8> =
         (0..3_000_000_u32).map(|at| b"abcdefgh\"\n\\0123"[at as usize % 15]).collect();
@@ -274,19 +274,19 @@ async fn one_connection_serves_many_requests() {
     let mut connection = server.connect().await;
     for round in 0..50 {
         connection.send(&request("PUT", A, &[], round.to_string().as_bytes())).await;
-        assert!(connection.answer("PUT").await.status < 300);
+        assert!(connection.response("PUT").await.status < 300);
         connection.send(&request("GET", A, &[], b"")).await;
-        assert_eq!(connection.answer("GET").await.json()["value"], round.to_string());
+        assert_eq!(connection.response("GET").await.json()["value"], round.to_string());
     }
     let pipelined: Vec<u8> = (0..20).flat_map(|_| request("GET", A, &[], b"")).collect();
     connection.send(&pipelined).await;
     for _ in 0..20 {
-        assert_eq!(connection.answer("GET").await.status, 200);
+        assert_eq!(connection.response("GET").await.status, 200);
     }
 }
 
 #[tokio::test]
-async fn a_chunked_body_is_a_body() {
+async fn chunked_and_expect_continue_bodies_are_accepted() {
     let server = Server::start().await;
     let mut connection = server.connect().await;
     for _ in 0..3 {
@@ -295,7 +295,7 @@ async fn a_chunked_body_is_a_body() {
                 b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n",
             )
             .await;
-        assert_eq!(connection.answer("PUT").await.json()["value"], "abcde");
+        assert_eq!(connection.response("PUT").await.json()["value"], "abcde");
     }
     let body = "content-length: 3\r\n\r\nPUT / HTTP/1.1\r\n";
     let chunked = format!(
@@ -304,32 +304,32 @@ async fn a_chunked_body_is_a_body() {
     );
     connection.send(chunked.as_bytes()).await;
     assert_eq!(
-        connection.answer("PUT").await.json()["value"],
+        connection.response("PUT").await.json()["value"],
         body,
         "a value may look like a head"
     );
     connection.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n").await;
     connection.send(b"ok").await;
-    assert_eq!(connection.answer("PUT").await.json()["value"], "ok");
+    assert_eq!(connection.response("PUT").await.json()["value"], "ok");
 }
 
 /// An `<img>` got JSON.
 #[tokio::test]
-async fn a_picture_comes_as_one_where_pictures_are_asked_for() {
+async fn image_is_returned_raw_if_accept_prefers_images() {
     let server = Server::start().await;
     server.call("PUT", A, &[("Content-Type", "image/png")], b"\x89PNG").await;
     for accept in ["image/png", "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"]
     {
-        let shown = server.call("GET", A, &[("Accept", accept)], b"").await;
+        let image = server.call("GET", A, &[("Accept", accept)], b"").await;
         assert_eq!(
-            (shown.header("content-type"), &*shown.body),
+            (image.header("content-type"), &*image.body),
             (Some("image/png"), &b"\x89PNG"[..]),
             "Accept: {accept}"
         );
         let head = server.call("HEAD", A, &[("Accept", accept)], b"").await;
         assert_eq!(
             (head.header("content-type"), head.header("etag")),
-            (Some("image/png"), shown.header("etag")),
+            (Some("image/png"), image.header("etag")),
             "Accept: {accept}"
         );
     }
@@ -337,7 +337,7 @@ async fn a_picture_comes_as_one_where_pictures_are_asked_for() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_value_is_given_where_it_is_the_same_still() {
+async fn range_request_returns_part_of_an_unchanged_value() {
     let server = Server::start().await;
     server.call("PUT", A, &[("Content-Type", "audio/ogg")], b"0123456789").await;
     let raw = format!("{A}?raw=true");
@@ -347,34 +347,34 @@ async fn a_part_of_a_value_is_given_where_it_is_the_same_still() {
         (whole.status, whole.header("accept-ranges"), whole.header("content-range")),
         (200, Some("bytes"), None)
     );
-    for (headers, status, body, place) in [
+    for (headers, status, body, content_range) in [
         (vec![("Range", "bytes=2-4")], 206, "234", Some("bytes 2-4/10")),
         (vec![("Range", "bytes=-3"), ("If-Range", &*etag)], 206, "789", Some("bytes 7-9/10")),
         (vec![("Range", "bytes=-3"), ("If-Range", "\"1\"")], 200, "0123456789", None),
         (vec![("Range", "bytes=0-1,3-4")], 200, "0123456789", None),
     ] {
-        let answer = server.call("GET", &raw, &headers, b"").await;
+        let response = server.call("GET", &raw, &headers, b"").await;
         assert_eq!(
-            (answer.status, answer.text(), answer.header("content-range")),
-            (status, body.into(), place),
+            (response.status, response.text(), response.header("content-range")),
+            (status, body.into(), content_range),
             "{headers:?}"
         );
         assert_eq!(
-            (answer.header("etag"), answer.header("content-type")),
+            (response.header("etag"), response.header("content-type")),
             (Some(&*etag), Some("audio/ogg"))
         );
     }
     // A player asks for its type, and for a range.
     let played = server.call("GET", A, &[("Accept", "audio/*"), ("Range", "bytes=0-")], b"").await;
     assert_eq!((played.status, played.header("content-range")), (206, Some("bytes 0-9/10")));
-    let behind = server.call("GET", &raw, &[("Range", "bytes=10-")], b"").await;
-    behind.problem(416, "range-does-not-fit");
-    assert_eq!(behind.header("content-range"), Some("bytes */10"));
+    let past_end = server.call("GET", &raw, &[("Range", "bytes=10-")], b"").await;
+    past_end.problem(416, "range-does-not-fit");
+    assert_eq!(past_end.header("content-range"), Some("bytes */10"));
     let json = server.call("GET", A, &[("Range", "bytes=0-1")], b"").await;
     assert_eq!((json.status, json.header("accept-ranges")), (200, None), "JSON comes whole");
     let head = server.call("HEAD", &raw, &[("Range", "bytes=0-1")], b"").await;
     assert_eq!((head.status, head.header("content-length")), (200, Some("10")));
-    let known =
+    let cached =
         server.call("GET", &raw, &[("Range", "bytes=0-1"), ("If-None-Match", &etag)], b"").await;
-    assert_eq!(known.status, 304);
+    assert_eq!(cached.status, 304);
 }

@@ -2,17 +2,17 @@
 
 use kvstore_api::ApiOptions;
 
-use crate::support::{Answer, Server, Setup};
+use crate::support::{Server, Setup, TestResponse};
 
 const BROWSER: (&str, &str) =
     ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8");
 const PAGES: [&str; 3] = ["/", "/kv-store/docs/", "/kv-store/redoc/"];
 
-async fn page(server: &Server, path: &str) -> Answer {
-    let answer = server.call("GET", path, &[BROWSER], b"").await;
-    assert_eq!(answer.status, 200, "{path}");
-    assert_eq!(answer.header("content-type"), Some("text/html; charset=utf-8"), "{path}");
-    answer
+async fn page(server: &Server, path: &str) -> TestResponse {
+    let response = server.call("GET", path, &[BROWSER], b"").await;
+    assert_eq!(response.status, 200, "{path}");
+    assert_eq!(response.header("content-type"), Some("text/html; charset=utf-8"), "{path}");
+    response
 }
 
 /// The values of all attributes of this name.
@@ -23,18 +23,18 @@ fn attributes(html: &str, name: &str) -> Vec<String> {
 }
 
 /// Where a relative link of a page leads.
-fn target(page: &str, link: &str) -> String {
-    let (mut folders, mut rest): (Vec<_>, _) =
+fn resolve_link(page: &str, link: &str) -> String {
+    let (mut segments, mut rest): (Vec<_>, _) =
         (page.trim_end_matches('/').split('/').collect(), link);
     while let Some(above) = rest.strip_prefix("../") {
-        folders.pop();
+        segments.pop();
         rest = above;
     }
-    format!("{}/{rest}", folders.join("/"))
+    format!("{}/{rest}", segments.join("/"))
 }
 
 #[tokio::test]
-async fn pages_name_no_other_host_and_what_they_name_is_there() {
+async fn page_links_are_relative_and_resolve() {
     let server = Server::start().await;
     for path in PAGES.into_iter().chain(["/kv-store/admin/"]) {
         let html = page(&server, path).await.text();
@@ -43,7 +43,11 @@ async fn pages_name_no_other_host_and_what_they_name_is_there() {
         assert!(links.len() >= 4, "{path} names {links:?}");
         for link in links {
             assert!(!link.starts_with('/') && !link.contains(':'), "{path} names {link}");
-            assert_eq!(server.get(&target(path, &link)).await.status, 200, "{link} of {path}");
+            assert_eq!(
+                server.get(&resolve_link(path, &link)).await.status,
+                200,
+                "{link} of {path}"
+            );
         }
         let outside = html.replace("http://localhost", "");
         assert!(
@@ -54,11 +58,11 @@ async fn pages_name_no_other_host_and_what_they_name_is_there() {
 }
 
 #[tokio::test]
-async fn a_page_may_load_from_this_server_only() {
+async fn security_policy_allows_only_this_server() {
     let server = Server::start().await;
     for path in PAGES {
-        let answer = page(&server, path).await;
-        let policy = answer.header("content-security-policy").expect("a policy");
+        let response = page(&server, path).await;
+        let policy = response.header("content-security-policy").expect("a policy");
         for part in [
             "default-src 'none'",
             "script-src 'self';",
@@ -74,13 +78,13 @@ async fn a_page_may_load_from_this_server_only() {
         );
         // The landing page has no style of its own inside; what other people's scripts need is theirs alone.
         assert_eq!(policy.contains("'unsafe-inline'"), path != "/", "{path}: {policy}");
-        assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{path}");
-        assert_eq!(answer.header("referrer-policy"), Some("no-referrer"), "{path}");
+        assert_eq!(response.header("x-content-type-options"), Some("nosniff"), "{path}");
+        assert_eq!(response.header("referrer-policy"), Some("no-referrer"), "{path}");
     }
 }
 
 #[tokio::test]
-async fn files_have_their_types_and_are_asked_for_once() {
+async fn static_files_have_media_types_and_are_cacheable() {
     let server = Server::start().await;
     for (path, media) in [
         ("/kv-store/docs/", "text/html; charset=utf-8"),
@@ -91,11 +95,15 @@ async fn files_have_their_types_and_are_asked_for_once() {
         ("/kv-store/assets/swagger-ui.css", "text/css; charset=utf-8"),
         ("/kv-store/assets/icon.svg", "image/svg+xml"),
     ] {
-        let answer = server.get(path).await;
-        assert_eq!((answer.status, answer.header("content-type")), (200, Some(media)), "{path}");
-        assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{path}");
-        assert_eq!(answer.header("cache-control"), Some("no-cache"), "{path}");
-        let etag = answer.header("etag").expect("an ETag").to_owned();
+        let response = server.get(path).await;
+        assert_eq!(
+            (response.status, response.header("content-type")),
+            (200, Some(media)),
+            "{path}"
+        );
+        assert_eq!(response.header("x-content-type-options"), Some("nosniff"), "{path}");
+        assert_eq!(response.header("cache-control"), Some("no-cache"), "{path}");
+        let etag = response.header("etag").expect("an ETag").to_owned();
         let again = server.call("GET", path, &[("If-None-Match", &etag)], b"").await;
         assert_eq!(
             (again.status, again.header("etag"), again.body.len()),
@@ -103,25 +111,29 @@ async fn files_have_their_types_and_are_asked_for_once() {
             "{path}"
         );
         let changed = server.call("GET", path, &[("If-None-Match", "\"another\"")], b"").await;
-        assert_eq!((changed.status, &changed.body), (200, &answer.body), "{path}");
+        assert_eq!((changed.status, &changed.body), (200, &response.body), "{path}");
         let head = server.call("HEAD", path, &[], b"").await;
         assert_eq!(
             (head.status, head.header("content-type"), head.header("etag")),
             (200, Some(media), Some(&*etag)),
             "{path}"
         );
-        assert_eq!(head.header("content-length"), Some(&*answer.body.len().to_string()), "{path}");
+        assert_eq!(
+            head.header("content-length"),
+            Some(&*response.body.len().to_string()),
+            "{path}"
+        );
     }
 }
 
 /// Without its slash the links of the page would lead elsewhere.
 #[tokio::test]
-async fn pages_have_one_address_wherever_a_proxy_serves_them() {
+async fn page_without_trailing_slash_gets_a_relative_redirect() {
     let server = Server::start().await;
     for name in ["admin", "docs", "redoc"] {
-        let answer = server.get(&format!("/kv-store/{name}")).await;
+        let response = server.get(&format!("/kv-store/{name}")).await;
         assert_eq!(
-            (answer.status, answer.header("location")),
+            (response.status, response.header("location")),
             (308, Some(&*format!("{name}/"))),
             "{name}"
         );
@@ -135,7 +147,7 @@ async fn pages_have_one_address_wherever_a_proxy_serves_them() {
 }
 
 #[tokio::test]
-async fn pages_take_reads_only() {
+async fn pages_allow_only_get_and_head() {
     let server = Server::start().await;
     for path in [
         "/",
@@ -145,9 +157,9 @@ async fn pages_take_reads_only() {
         "/kv-store/assets/docs.js",
     ] {
         for method in ["PUT", "POST", "DELETE", "PATCH", "OPTIONS"] {
-            let answer = server.call(method, path, &[], b"").await;
-            answer.problem(405, "method-not-allowed");
-            assert_eq!(answer.header("allow"), Some("GET, HEAD"), "{method} {path}");
+            let response = server.call(method, path, &[], b"").await;
+            response.problem(405, "method-not-allowed");
+            assert_eq!(response.header("allow"), Some("GET, HEAD"), "{method} {path}");
         }
         assert_eq!(server.call("HEAD", path, &[], b"").await.status, 200, "HEAD {path}");
     }
@@ -159,13 +171,13 @@ async fn pages_take_reads_only() {
 }
 
 #[tokio::test]
-async fn the_landing_page_is_for_browsers() {
+async fn landing_page_is_html_only_for_browsers() {
     let server = Server::start().await;
     for accept in ["*/*", "application/json", "application/json, text/html;q=0.5", "text/plain"] {
-        let answer = server.call("GET", "/", &[("Accept", accept)], b"").await;
-        assert_eq!(answer.header("content-type"), Some("application/json"), "Accept: {accept}");
-        assert_eq!(answer.header("vary"), Some("Accept"), "Accept: {accept}");
-        assert_eq!(answer.json()["docs"], "/kv-store/docs/", "Accept: {accept}");
+        let response = server.call("GET", "/", &[("Accept", accept)], b"").await;
+        assert_eq!(response.header("content-type"), Some("application/json"), "Accept: {accept}");
+        assert_eq!(response.header("vary"), Some("Accept"), "Accept: {accept}");
+        assert_eq!(response.json()["docs"], "/kv-store/docs/", "Accept: {accept}");
     }
     assert_eq!(page(&server, "/").await.header("vary"), Some("Accept"));
     let head = server.call("HEAD", "/", &[BROWSER], b"").await;
@@ -173,7 +185,7 @@ async fn the_landing_page_is_for_browsers() {
 }
 
 #[tokio::test]
-async fn the_first_command_is_for_the_host_that_was_asked() {
+async fn sample_command_uses_the_requested_host() {
     let api = ApiOptions { allowed_hosts: vec!["kv.example".into()], ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     for host in ["localhost:8123", "127.0.0.1:9", "[::1]:8000", "kv.example"] {
@@ -186,22 +198,22 @@ async fn the_first_command_is_for_the_host_that_was_asked() {
         assert!(!html.contains("KVSTORE_TOKEN"), "no token is needed");
     }
     for host in ["<script>", "evil.example", "localhost:<b>"] {
-        let answer = server.call("GET", "/", &[BROWSER, ("Host", host)], b"").await;
-        answer.problem(421, "wrong-host");
-        assert!(!answer.text().contains(host), "{host} is not echoed");
+        let response = server.call("GET", "/", &[BROWSER, ("Host", host)], b"").await;
+        response.problem(421, "wrong-host");
+        assert!(!response.text().contains(host), "{host} is not echoed");
     }
-    let old = server
+    let http_10_page = server
         .raw(format!("GET / HTTP/1.0\r\n{}: {}\r\n\r\n", BROWSER.0, BROWSER.1).as_bytes())
         .await
         .text();
     assert!(
-        old.contains("curl -X PUT http://127.0.0.1:8000/kv-store/v1/kv/hello/ "),
-        "HTTP/1.0 has no Host: {old}"
+        http_10_page.contains("curl -X PUT http://127.0.0.1:8000/kv-store/v1/kv/hello/ "),
+        "HTTP/1.0 has no Host: {http_10_page}"
     );
 }
 
 #[tokio::test]
-async fn the_first_command_carries_the_token_where_one_is_needed() {
+async fn sample_command_has_an_auth_header_if_a_token_is_required() {
     let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
     let html = page(&server, "/").await.text();
     assert!(html.contains("hello/ -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"), "{html}");

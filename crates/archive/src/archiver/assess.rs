@@ -6,19 +6,19 @@ use kvstore_storage::RecordId;
 use kvstore_types::Timestamp;
 
 use super::{
-    context::Context,
-    expected::Expected,
-    status::{Base, Status},
+    context::ArchiverContext,
+    expected::ExpectedObjects,
+    status::{ArchiverStatus, BaseSnapshots},
 };
 use crate::{
     divergence::{Ancestry, MissingWrites},
     error::ArchiveError,
     history::{History, histories, minus},
     limits::{CLOCK_TRUST_DELAY, DAY},
-    object::Object,
-    retention::{Keeper, expired},
-    scan::Scan,
-    shell::shell_word,
+    object::ArchiveObject,
+    retention::{RetentionContext, expired},
+    scan::ArchiveScan,
+    shell::shell_quote,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum Retention {
 
 /// Scans the archive and updates health. A failed deletion is reported in health and is not an error of the scan.
 pub(super) async fn rescan(
-    context: &Context,
+    context: &ArchiverContext,
     store: &Arc<str>,
     retention: Retention,
 ) -> Result<(), ArchiveError> {
@@ -40,8 +40,9 @@ pub(super) async fn rescan(
         (status.archived, status.gaps)
     };
     let Some(record) = archived else { return Ok(()) };
-    let mut scan = Scan::read(&context.archive, context.archive.list_merged().await?).await?;
-    let findings = Findings::of(context, &scan, record).await?;
+    let mut scan =
+        ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
+    let findings = Findings::compare(context, &scan, record).await?;
     if retention == Retention::Run {
         let deleted = if findings.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
@@ -64,16 +65,16 @@ pub(super) async fn rescan(
 /// The state of the other histories in the archive.
 pub(super) struct Findings {
     /// Writes that this store lacks, each with the last object of their history.
-    missing: Vec<(MissingWrites, Object)>,
+    missing: Vec<(MissingWrites, ArchiveObject)>,
     /// The deliberately abandoned histories that still exist.
     abandoned: Vec<RecordId>,
 }
 
 impl Findings {
     /// `record` is this store's last archived record.
-    pub(super) async fn of(
-        context: &Context,
-        scan: &Scan,
+    pub(super) async fn compare(
+        context: &ArchiverContext,
+        scan: &ArchiveScan,
         record: RecordId,
     ) -> Result<Self, ArchiveError> {
         let histories = histories(&scan.objects);
@@ -92,7 +93,7 @@ impl Findings {
         {
             missing.extend(
                 ancestry
-                    .lacks(&context.archive, other)
+                    .missing_writes(&context.archive, other)
                     .await?
                     .map(|writes| (writes, other.end.clone())),
             );
@@ -103,12 +104,12 @@ impl Findings {
     /// Updates the status from the scan, and returns what later verifications expect to find.
     pub(super) fn report(
         self,
-        context: &Context,
+        context: &ArchiverContext,
         store: &Arc<str>,
-        scan: &Scan,
+        scan: &ArchiveScan,
         record: RecordId,
-        status: &mut Status,
-    ) -> Expected {
+        status: &mut ArchiverStatus,
+    ) -> ExpectedObjects {
         let histories = histories(&scan.objects);
         let own = histories.iter().find(|history| history.contains(record));
         let bases: Vec<_> = own
@@ -119,7 +120,7 @@ impl Findings {
         let manifest = bases.last().and_then(|newest| scan.manifest(newest));
         let base =
             bases.first().zip(bases.last()).zip(manifest).map(|((oldest, newest), manifest)| {
-                Base {
+                BaseSnapshots {
                     newest: (*newest).clone(),
                     bytes: manifest.bytes(),
                     since: oldest.position.stamp,
@@ -130,7 +131,7 @@ impl Findings {
         }
         let after = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
         let is_unsnapshotted =
-            |object: &&Object| object.last.number > after && object.first() <= record.number;
+            |object: &&ArchiveObject| object.last.number > after && object.first() <= record.number;
         // These are compressed sizes, so the first snapshot after a restart may be late.
         let log_bytes = own
             .iter()
@@ -164,12 +165,18 @@ impl Findings {
         }
         status.missing_writes = problem;
         let diverged = self.missing.iter().map(|(_, end)| end.to_string()).collect();
-        Expected::of(scan, store, own.map(|own| (own, bases.last().copied())), record, diverged)
+        ExpectedObjects::from_scan(
+            scan,
+            store,
+            own.map(|own| (own, bases.last().copied())),
+            record,
+            diverged,
+        )
     }
 }
 
-fn describe(context: &Context, writes: &MissingWrites) -> String {
-    let (location, history) = (shell_word(context.archive.place()), writes.history);
+fn describe(context: &ArchiverContext, writes: &MissingWrites) -> String {
+    let (location, history) = (shell_quote(context.archive.location()), writes.history);
     format!(
         "the archive contains writes that this server does not have: {writes}. This data directory is stale, or a second server has used \
          the same location. If another server writes history {history}, stop it first. To recover the writes, run \
@@ -180,10 +187,10 @@ fn describe(context: &Context, writes: &MissingWrites) -> String {
 
 /// Deletes the expired objects and removes them from the scan. They are removed even after an error, because any of them may be gone.
 async fn delete_expired(
-    context: &Context,
+    context: &ArchiverContext,
     store: &str,
     record: RecordId,
-    scan: &mut Scan,
+    scan: &mut ArchiveScan,
 ) -> Result<(), ArchiveError> {
     let histories = histories(&scan.objects);
     let Some(own) = histories.iter().find(|history| history.contains(record)) else {
@@ -198,10 +205,16 @@ async fn delete_expired(
     let origins =
         own_manifests.flat_map(|manifest| manifest.origins.clone()).chain(context.source.origins());
     let stores: Vec<_> = origins.chain([store.to_owned()]).collect();
-    let is_whole = |snapshot: &Object| scan.defect(snapshot).is_none();
+    let is_intact = |snapshot: &ArchiveObject| scan.defect(snapshot).is_none();
     let expired = expired(
         &histories,
-        &Keeper { record, stores: &stores, now, keep: context.keep(), is_whole: &is_whole },
+        &RetentionContext {
+            record,
+            stores: &stores,
+            now,
+            keep: context.keep(),
+            is_intact: &is_intact,
+        },
     );
     let deleted = scan.delete(&context.archive, &expired, minus(own.written.min(now), DAY)).await;
     let expired: HashSet<_> =
@@ -220,7 +233,7 @@ async fn delete_expired(
 
 /// The time from which retention counts back. Soon after startup the clock may be wrong, so this is the time of an upload that is at least
 /// that much older than the newest one. A process that never runs for long therefore still deletes what had expired during its last run.
-fn trusted_now(context: &Context, own: &History<'_>) -> Option<Timestamp> {
+fn trusted_now(context: &ArchiverContext, own: &History<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());
     if minus(clock.now(), CLOCK_TRUST_DELAY) >= context.started {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::context::Context;
+use super::context::ArchiverContext;
 use crate::limits::{RETRY_WAIT_MAX, RETRY_WAIT_MIN, STOP_RETRY_WAIT};
 
 /// The longest wait, as a multiple of how far the archive may be behind.
@@ -17,11 +17,11 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Notes a failure. Gives the wait in seconds, which is at least `least`; `None` during a stop, which reports its last failure itself.
-    pub(super) fn fail(&mut self, context: &Context, least: Duration) -> Option<u64> {
-        let every = context.options.every;
-        let doubled = RETRY_WAIT_MIN.min(every).saturating_mul(1 << self.failures.min(16));
+    pub(super) fn fail(&mut self, context: &ArchiverContext, minimum: Duration) -> Option<u64> {
+        let interval = context.options.every;
+        let doubled = RETRY_WAIT_MIN.min(interval).saturating_mul(1 << self.failures.min(16));
         let wait =
-            doubled.min(RETRY_WAIT_MAX).min(every.saturating_mul(WAIT_MAX_FACTOR)).max(least);
+            doubled.min(RETRY_WAIT_MAX).min(interval.saturating_mul(WAIT_MAX_FACTOR)).max(minimum);
         (self.failures, self.wait) =
             (self.failures.saturating_add(1), Some((Instant::now(), wait)));
         (!context.finish.is_cancelled()).then_some(wait.as_secs())
@@ -31,13 +31,13 @@ impl Backoff {
         self.failures
     }
 
-    pub(super) fn is_over(&self, context: &Context) -> bool {
+    pub(super) fn has_elapsed(&self, context: &ArchiverContext) -> bool {
         let limit = if context.finish.is_cancelled() { STOP_RETRY_WAIT } else { Duration::MAX };
-        self.wait.is_none_or(|(failed, wait)| failed.elapsed() >= wait.min(limit))
+        self.wait.is_none_or(|(failed_at, wait)| failed_at.elapsed() >= wait.min(limit))
     }
 
-    pub(super) async fn wait(&self, context: &Context) {
-        while !self.is_over(context) {
+    pub(super) async fn wait(&self, context: &ArchiverContext) {
+        while !self.has_elapsed(context) {
             context.tick().await;
         }
     }

@@ -1,4 +1,4 @@
-//! `Context`: what the parts of the archiver share.
+//! `ArchiverContext`: what the parts of the archiver share.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use kvstore_types::{Timestamp, limits::ARCHIVE_KEEP_SECONDS_DEFAULT};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{expected::Expected, status::Status};
+use super::{expected::ExpectedObjects, status::ArchiverStatus};
 use crate::{
     archive::Archive,
     limits::{STOP_TICK, TICK_MAX},
@@ -28,13 +28,13 @@ pub struct ArchiverOptions {
     pub clock: Arc<dyn Clock>,
 }
 
-pub(super) struct Context {
+pub(super) struct ArchiverContext {
     pub(super) archive: Archive,
     pub(super) source: Arc<dyn ArchiveSource>,
     pub(super) options: ArchiverOptions,
-    pub(super) status: Mutex<Status>,
+    pub(super) status: Mutex<ArchiverStatus>,
     /// This lock is held during each scan and verification and while a snapshot is published, so that none of them sees half of another.
-    pub(super) expected: tokio::sync::Mutex<Expected>,
+    pub(super) expected: tokio::sync::Mutex<ExpectedObjects>,
     /// When the archiver was started, by the clock that does not jump.
     pub(super) started: Timestamp,
     /// The server stops: the rest is uploaded.
@@ -43,7 +43,7 @@ pub(super) struct Context {
     pub(super) abort: CancellationToken,
 }
 
-impl Context {
+impl ArchiverContext {
     pub(super) fn new(
         archive: Archive,
         source: Arc<dyn ArchiveSource>,
@@ -51,9 +51,9 @@ impl Context {
     ) -> Self {
         // Health must not show a leader without its archive, before its thread has begun.
         let status = if source.role() == kvstore_storage::ArchiveRole::Leader {
-            Status::of_session()
+            ArchiverStatus::for_new_session()
         } else {
-            Status::default()
+            ArchiverStatus::default()
         };
         let (expected, finish, abort) = Default::default();
         Self {
@@ -77,29 +77,28 @@ impl Context {
 
     /// Whether this store's data includes a record.
     pub(super) fn is_local(&self, record: RecordId) -> bool {
-        let is_archived = self
-            .status
-            .lock()
-            .archived
-            .is_some_and(|last| last.run == record.run && record.number <= last.number);
+        let is_archived = self.status.lock().archived.is_some_and(|last| {
+            last.incarnation == record.incarnation && record.number <= last.number
+        });
         is_archived
             || self.source.resume_points().contains(&record)
             || self.source.read_after(record, 0).is_ok()
     }
 
-    pub(super) fn tick_length(&self) -> Duration {
+    pub(super) fn tick_interval(&self) -> Duration {
         (self.options.every / 10).min(TICK_MAX)
     }
 
     /// Waits until it is time to look again: a moment only, once the server stops.
     pub(super) async fn tick(&self) {
-        if self.finish.run_until_cancelled(tokio::time::sleep(self.tick_length())).await.is_none() {
+        if self.finish.run_until_cancelled(tokio::time::sleep(self.tick_interval())).await.is_none()
+        {
             tokio::time::sleep(STOP_TICK).await;
         }
     }
 
     pub(super) fn health(&self) -> Option<ArchiveHealth> {
-        let (end, _) = self.source.end();
+        let (end, _) = self.source.last_applied();
         self.status.lock().health(end.number, self.options.every)
     }
 
@@ -109,6 +108,6 @@ impl Context {
     }
 }
 
-pub(super) fn report_note(error: &io::Error) {
+pub(super) fn report_progress_file_error(error: &io::Error) {
     tracing::warn!(%error, "the file ARCHIVE can't be written: the next start holds more log than needed, or asks the storage first");
 }

@@ -7,10 +7,10 @@ use std::{
 
 use kvstore_storage::RecordId;
 
-use crate::{history::History, object::Object, scan::Scan};
+use crate::{history::History, object::ArchiveObject, scan::ArchiveScan};
 
 #[derive(Default)]
-pub(super) struct Expected {
+pub(super) struct ExpectedObjects {
     /// The newest usable manifest, its oldest file, and the first log object after it. A rule that deletes by age removes these first.
     pub(super) required: Vec<String>,
     /// The last object of each history with writes that this store lacks. It disappears when an operator discards that history.
@@ -24,12 +24,12 @@ pub(super) struct Expected {
     run_ends: HashMap<u64, u64>,
 }
 
-impl Expected {
+impl ExpectedObjects {
     /// `own` is the history that contains `record`, with the newest usable snapshot before that record.
-    pub(super) fn of(
-        scan: &Scan,
+    pub(super) fn from_scan(
+        scan: &ArchiveScan,
         store: &Arc<str>,
-        own: Option<(&History<'_>, Option<&Object>)>,
+        own: Option<(&History<'_>, Option<&ArchiveObject>)>,
         record: RecordId,
         diverged: Vec<String>,
     ) -> Self {
@@ -46,7 +46,7 @@ impl Expected {
                 [
                     Some(snapshot.to_string()),
                     oldest_file.map(|file| file.path()),
-                    first_log.map(Object::to_string),
+                    first_log.map(ArchiveObject::to_string),
                 ]
                 .into_iter()
                 .flatten(),
@@ -54,13 +54,13 @@ impl Expected {
         }
         let mut run_ends = HashMap::new();
         for object in &scan.objects {
-            let end = run_ends.entry(object.last.run).or_default();
+            let end = run_ends.entry(object.last.incarnation).or_default();
             *end = object.last.number.max(*end);
         }
         let last_log = scan
             .objects
             .iter()
-            .find(|object| object.store == *store && object.is_log() && object.has(record));
+            .find(|object| object.store == *store && object.is_log() && object.covers(record));
         let other = scan
             .objects
             .iter()
@@ -76,14 +76,14 @@ impl Expected {
                 .chain([store])
                 .cloned()
                 .collect(),
-            log_from: last_log.map_or(record.number + 1, Object::first),
+            log_from: last_log.map_or(record.number + 1, ArchiveObject::first),
             other_log: other.map(|object| (Arc::clone(&object.store), object.last.number + 1)),
             run_ends,
         }
     }
 
     /// Whether an object contains records that were not in the archive at the last scan.
-    pub(super) fn is_new(&self, object: &Object) -> bool {
-        self.run_ends.get(&object.last.run).is_none_or(|end| object.last.number > *end)
+    pub(super) fn is_new(&self, object: &ArchiveObject) -> bool {
+        self.run_ends.get(&object.last.incarnation).is_none_or(|end| object.last.number > *end)
     }
 }

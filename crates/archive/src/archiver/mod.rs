@@ -1,13 +1,15 @@
-//! `Archiver`: writes the archive of a running store, on a thread of its own, for as long as this node is the one that does.
+//! `Archiver`: writes the archive of a running store, on a thread of its own, for as long as this
+//! node is the one that does.
 //!
-//! A session begins with a scan of the archive (`resume.rs`). Three tasks then run concurrently: one uploads the log (`follow.rs`), one
-//! takes snapshots and runs retention (`schedule.rs`), and one verifies that the archive is still intact (`verify.rs`).
+//! A session begins with a scan of the archive (`resume.rs`). Three tasks then run concurrently:
+//! one uploads the log (`log_upload.rs`), one takes snapshots and runs retention (`schedule.rs`),
+//! and one verifies that the archive is still intact (`verify.rs`).
 
 mod assess;
 mod backoff;
 mod context;
 mod expected;
-mod follow;
+mod log_upload;
 mod resume;
 mod schedule;
 mod snapshot;
@@ -28,28 +30,28 @@ use tokio_util::sync::DropGuard;
 
 pub use self::context::ArchiverOptions;
 use self::{
-    context::Context,
-    follow::follow,
+    context::ArchiverContext,
+    log_upload::upload_log,
     resume::resume,
-    schedule::keep_snapshots,
-    status::Status,
-    verify::{keep_verifying, verify_before_exit},
+    schedule::run_snapshot_schedule,
+    status::ArchiverStatus,
+    verify::{verify_before_exit, verify_periodically},
 };
 use crate::{
-    archive::{Archive, LABEL},
+    archive::{Archive, MARKER},
     error::ArchiveError,
-    object::Object,
+    object::ArchiveObject,
 };
 
 /// The object by which the first start finds out whether it may write, read and delete.
 const PROBE: &str = "kvstore-first-start";
 /// How long cancelled work may take to let go of the store.
-const RELEASE_MAX: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The handle of the archive's thread, which ends with it.
 pub struct Archiver {
-    context: Arc<Context>,
-    ended: oneshot::Receiver<()>,
+    context: Arc<ArchiverContext>,
+    exited: oneshot::Receiver<()>,
     _abort: DropGuard,
 }
 
@@ -64,25 +66,25 @@ impl Archiver {
         options: ArchiverOptions,
     ) -> Result<Self, ArchiveError> {
         if archive.is_new_to(&*source) {
-            adopt(&archive, &*source).await?;
+            initialize_location(&archive, &*source).await?;
         }
         status::describe_metrics();
-        let (context, runtime, (end, ended)) = (
-            Arc::new(Context::new(archive, source, options)),
+        let (context, runtime, (exit_sender, exited)) = (
+            Arc::new(ArchiverContext::new(archive, source, options)),
             Handle::current(),
             oneshot::channel(),
         );
-        let own = Arc::clone(&context);
+        let thread_context = Arc::clone(&context);
         // Reading, compressing and signing would hold up the requests of an async worker.
         let work = move || {
-            runtime.block_on(run(own));
-            let _ = end.send(());
+            runtime.block_on(run(thread_context));
+            let _ = exit_sender.send(());
         };
         std::thread::Builder::new()
             .name("archive".into())
             .spawn(work)
             .map_err(ArchiveError::local)?;
-        Ok(Self { _abort: context.abort.clone().drop_guard(), context, ended })
+        Ok(Self { _abort: context.abort.clone().drop_guard(), context, exited })
     }
 
     /// Returns a handle for health reports and snapshot requests that does not keep the store open.
@@ -92,19 +94,19 @@ impl Archiver {
     }
 
     /// Uploads the rest within a time, logs what is missing, and ends. Returns whether a restore has all.
-    pub async fn stop(mut self, within: Duration) -> bool {
+    pub async fn stop(mut self, time_limit: Duration) -> bool {
         self.context.finish.cancel();
-        let is_in_time = timeout(within, &mut self.ended).await.is_ok();
-        let missing = self.context.health().filter(|health| !health.behind.is_zero());
+        let is_in_time = timeout(time_limit, &mut self.exited).await.is_ok();
+        let missing = self.context.health().filter(|health| !health.lag.is_zero());
         if !is_in_time {
             self.context.abort.cancel();
-            let _ = timeout(RELEASE_MAX, &mut self.ended).await;
+            let _ = timeout(RELEASE_TIMEOUT, &mut self.exited).await;
         }
-        let Some(ArchiveHealth { behind, problem, .. }) = missing else { return true };
+        let Some(ArchiveHealth { lag: behind, problem, .. }) = missing else { return true };
         let problem = problem.as_deref().unwrap_or("the upload took longer than --drain-ms");
         tracing::error!(
             behind_seconds = behind.as_secs(),
-            last_revision = self.context.source.end().1.revision.0,
+            last_revision = self.context.source.last_applied().1.revision.0,
             problem,
             "the archive lacks the last writes; the next start with it uploads them"
         );
@@ -112,7 +114,7 @@ impl Archiver {
     }
 }
 
-struct Control(Weak<Context>);
+struct Control(Weak<ArchiverContext>);
 
 impl ArchiveControl for Control {
     fn health(&self) -> Option<ArchiveHealth> {
@@ -129,60 +131,63 @@ impl ArchiveControl for Control {
 ///
 /// # Errors
 /// The storage refuses or does not answer, or the place holds another store.
-pub async fn admits(archive: &Archive, names: &[String]) -> Result<(), ArchiveError> {
+pub async fn validate_location(archive: &Archive, names: &[String]) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
-    refuse_other_application(archive, &objects).await?;
-    resume::refuse_other_store(archive, &objects, names)
+    reject_other_application(archive, &objects).await?;
+    resume::reject_other_store(archive, &objects, names)
 }
 
-async fn refuse_other_application(
+async fn reject_other_application(
     archive: &Archive,
-    objects: &[Object],
+    objects: &[ArchiveObject],
 ) -> Result<(), ArchiveError> {
-    if objects.is_empty() && archive.has_files().await? && !archive.exists(LABEL).await? {
-        return Err(ArchiveError::Refused(format!(
+    if objects.is_empty() && archive.has_files().await? && !archive.exists(MARKER).await? {
+        return Err(ArchiveError::Rejected(format!(
             "{} is not a kvstore archive, but it already contains objects under files/; set --archive to an unused path",
-            archive.place()
+            archive.location()
         )));
     }
     Ok(())
 }
 
-async fn adopt(archive: &Archive, source: &dyn ArchiveSource) -> Result<(), ArchiveError> {
+async fn initialize_location(
+    archive: &Archive,
+    source: &dyn ArchiveSource,
+) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
-    refuse_other_application(archive, &objects).await?;
+    reject_other_application(archive, &objects).await?;
     // A node that has yet to join its cluster can't tell. Its session will.
     if let Some(store) = source.name() {
-        resume::refuse_other_store(archive, &objects, &resume::names(&store, source))?;
+        resume::reject_other_store(archive, &objects, &resume::names(&store, source))?;
     }
     archive.put(PROBE.into(), Bytes::new()).await?;
     // Another node that starts at the same time may delete the probe first. A "not found" response still proves the permission to read.
     let read = archive.exists(PROBE).await;
     archive.delete(vec![PROBE.into()]).await?;
     read?;
-    archive.put(LABEL.into(), Bytes::new()).await?;
-    note_place(archive, source);
+    archive.put(MARKER.into(), Bytes::new()).await?;
+    record_location(archive, source);
     Ok(())
 }
 
 /// Until a node is part of a cluster each of its starts is a first one: it must not form a new cluster over the archive of a lost one.
-fn note_place(archive: &Archive, source: &dyn ArchiveSource) {
+fn record_location(archive: &Archive, source: &dyn ArchiveSource) {
     if archive.is_new_to(source)
         && source.name().is_some()
-        && let Err(error) = source.note(archive.place(), None)
+        && let Err(error) = source.save_progress(archive.location(), None)
     {
-        context::report_note(&error);
+        context::report_progress_file_error(&error);
     }
 }
 
-async fn run(context: Arc<Context>) {
+async fn run(context: Arc<ArchiverContext>) {
     while !context.abort.is_cancelled() {
         let is_last = context.finish.is_cancelled();
-        note_place(&context.archive, &*context.source);
+        record_location(&context.archive, &*context.source);
         let end = match (context.source.role(), context.source.name()) {
             (ArchiveRole::Leader, Some(store)) => Some(session(&context, store.into()).await),
             (ArchiveRole::Follower, _) => {
-                context.source.hold_after(u64::MAX);
+                context.source.retain_after(u64::MAX);
                 None
             }
             _ => None,
@@ -201,15 +206,16 @@ enum SessionEnd {
     Interrupted,
 }
 
-async fn session(context: &Arc<Context>, store: Arc<str>) -> SessionEnd {
-    *context.status.lock() = Status::of_session();
+async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd {
+    *context.status.lock() = ArchiverStatus::for_new_session();
     let cancel = context.abort.child_token();
     let work = async {
         let cursor = cancel.run_until_cancelled(resume(context, &store)).await?;
         let log = async {
             let finished = cancel
                 .run_until_cancelled(
-                    follow(context, &store, cursor).then(|()| verify_before_exit(context, &store)),
+                    upload_log(context, &store, cursor)
+                        .then(|()| verify_before_exit(context, &store)),
                 )
                 .await;
             cancel.cancel();
@@ -218,21 +224,21 @@ async fn session(context: &Arc<Context>, store: Arc<str>) -> SessionEnd {
         // A snapshot is waited for: it holds a checkpoint, and the store.
         tokio::join!(
             log,
-            keep_snapshots(context, &store, &cancel),
-            cancel.run_until_cancelled(keep_verifying(context, &store))
+            run_snapshot_schedule(context, &store, &cancel),
+            cancel.run_until_cancelled(verify_periodically(context, &store))
         )
         .0
     };
     let watch = async {
         while !cancel.is_cancelled() && context.source.role() != ArchiveRole::Follower {
             context.publish_metrics();
-            cancel.run_until_cancelled(tokio::time::sleep(context.tick_length())).await;
+            cancel.run_until_cancelled(tokio::time::sleep(context.tick_interval())).await;
         }
         cancel.cancel();
     };
     let (finished, ()) = tokio::join!(work, watch);
     if !context.abort.is_cancelled() {
-        *context.status.lock() = Status::default();
+        *context.status.lock() = ArchiverStatus::default();
         context.publish_metrics();
     }
     finished.map_or(SessionEnd::Interrupted, |()| SessionEnd::Finished)

@@ -12,28 +12,28 @@ use bytes::Bytes;
 use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
 use kvstore_types::Timestamp;
 
-use super::{assess::Findings, backoff::Backoff, context::Context};
+use super::{assess::Findings, backoff::Backoff, context::ArchiverContext};
 use crate::{
-    archive::{Archive, LABEL},
+    archive::{Archive, MARKER},
     error::ArchiveError,
     history::histories,
-    object::Object,
-    scan::Scan,
-    span::time_text,
+    object::ArchiveObject,
+    restorable_range::format_time,
+    scan::ArchiveScan,
 };
 
 /// The last archived record, and the position after it.
-pub(super) type Cursor = (RecordId, Position);
+pub(super) type ArchiveCursor = (RecordId, Position);
 
 /// Log that is read to find the time of the first write in it.
 const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
 
 /// Lists the archive until that succeeds.
-pub(super) async fn resume(context: &Context, store: &Arc<str>) -> Cursor {
+pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> ArchiveCursor {
     // Until the storage answers, the store's note is all there is to go by.
     let points = context.source.resume_points();
-    context.source.hold_after(points.iter().map(|point| point.number).min().unwrap_or_default());
-    if let Some(time) = points.first().and_then(|noted| first_write_after(context, *noted).ok()?) {
+    context.source.retain_after(points.iter().map(|point| point.number).min().unwrap_or_default());
+    if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
         context.status.lock().caught_up = Some(instant_of(context, time));
     }
     let mut backoff = Backoff::default();
@@ -51,48 +51,51 @@ pub(super) async fn resume(context: &Context, store: &Arc<str>) -> Cursor {
     }
 }
 
-async fn attempt(context: &Context, store: &Arc<str>) -> Result<Cursor, ArchiveError> {
+async fn attempt(
+    context: &ArchiverContext,
+    store: &Arc<str>,
+) -> Result<ArchiveCursor, ArchiveError> {
     let (archive, source) = (&context.archive, &*context.source);
     let objects = archive.list_merged().await?;
-    let is_emptied = objects.is_empty() && !archive.exists(LABEL).await?;
+    let is_emptied = objects.is_empty() && !archive.exists(MARKER).await?;
     if is_emptied && archive.is_directory() {
         let advice = "mount it, or to begin again remove the file ARCHIVE from the data directory and restart";
-        return Err(ArchiveError::Refused(format!(
+        return Err(ArchiveError::Rejected(format!(
             "{} is empty, though this store's archive was begun there; {advice}",
-            archive.place()
+            archive.location()
         )));
     }
-    refuse_other_store(archive, &objects, &names(store, source))?;
+    reject_other_store(archive, &objects, &names(store, source))?;
     if is_emptied {
-        archive.put(LABEL.into(), Bytes::new()).await?;
+        archive.put(MARKER.into(), Bytes::new()).await?;
         context.status.lock().report_deletion();
     }
-    let scan = Scan::read(archive, objects).await?;
+    let scan = ArchiveScan::read(archive, objects).await?;
     let cursor = find_cursor(&scan.objects, store, source)?;
-    source.hold_after(cursor.0.number);
-    let findings = Findings::of(context, &scan, cursor.0).await?;
+    source.retain_after(cursor.0.number);
+    let findings = Findings::compare(context, &scan, cursor.0).await?;
     let mut expected = context.expected.lock().await;
     // A start must not set the lag back, or a server that restarts often would never raise the alert.
-    let lacks_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
+    let unarchived_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
     status.caught_up =
-        Some(lacks_since.map_or_else(Instant::now, |time| instant_of(context, time)));
+        Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
     (status.archived, status.log_problem) = (Some(cursor.0), None);
     *expected = findings.report(context, store, &scan, cursor.0, &mut status);
     if let Some(time) = restorable_until(&scan, cursor.0).filter(|_| status.base.is_none()) {
-        status.baseless_since = Some(instant_of(context, time));
+        status.no_base_since = Some(instant_of(context, time));
     }
     let store = &**store;
     if scan.objects.is_empty() {
         tracing::info!(
-            place = archive.place(),
+            location = archive.location(),
             store,
             record = cursor.0.number,
             "a new archive is begun"
         );
     } else {
         tracing::info!(
-            place = archive.place(),
+            location = archive.location(),
             store,
             record = cursor.0.number,
             "the archive goes on"
@@ -102,15 +105,15 @@ async fn attempt(context: &Context, store: &Arc<str>) -> Result<Cursor, ArchiveE
 }
 
 /// The last time to which the history with this record can be restored, or the time when it began if it cannot be restored at all.
-fn restorable_until(scan: &Scan, record: RecordId) -> Option<Timestamp> {
+fn restorable_until(scan: &ArchiveScan, record: RecordId) -> Option<Timestamp> {
     let histories = histories(&scan.objects);
     let own = histories.iter().find(|history| history.contains(record))?;
     let last = scan.restorable(own).pop().map(|span| span.to);
-    Some(last.or_else(|| own.objects().next().map(Object::lowest))?.stamp)
+    Some(last.or_else(|| own.objects().next().map(ArchiveObject::lowest))?.stamp)
 }
 
 fn first_write_after(
-    context: &Context,
+    context: &ArchiverContext,
     record: RecordId,
 ) -> Result<Option<Timestamp>, EngineError> {
     let records = context.source.read_after(record, FIRST_WRITE_BYTES_MAX)?;
@@ -118,7 +121,7 @@ fn first_write_after(
 }
 
 /// A store time as an instant that is not in the future.
-fn instant_of(context: &Context, time: Timestamp) -> Instant {
+fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
     let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
     // A store without a write has no time.
     let age = Duration::from_micros(if time == Timestamp::ZERO {
@@ -130,16 +133,16 @@ fn instant_of(context: &Context, time: Timestamp) -> Instant {
 }
 
 /// Refuses a place that has objects, and none of this store or of one that it was made from.
-pub(super) fn refuse_other_store(
+pub(super) fn reject_other_store(
     archive: &Archive,
-    objects: &[Object],
+    objects: &[ArchiveObject],
     names: &[String],
 ) -> Result<(), ArchiveError> {
     match objects.iter().map(|object| object.written).max() {
-        Some(written) if !objects.iter().any(|object| is_of(object, names)) => {
+        Some(written) if !objects.iter().any(|object| belongs_to(object, names)) => {
             Err(ArchiveError::OtherStore {
-                place: archive.place().to_owned(),
-                written: time_text(written),
+                location: archive.location().to_owned(),
+                written: format_time(written),
             })
         }
         _ => Ok(()),
@@ -151,46 +154,46 @@ pub(super) fn names(store: &str, source: &dyn ArchiveSource) -> Vec<String> {
     source.origins().into_iter().chain([store.to_owned()]).collect()
 }
 
-fn is_of(object: &Object, names: &[String]) -> bool {
+fn belongs_to(object: &ArchiveObject, names: &[String]) -> bool {
     names.iter().any(|name| *object.store == **name)
 }
 
 /// The last record that both the archive and the log have. Without one, the end of what this store archived before, so that the gap after it
 /// is marked; without that, the end of the log.
 fn find_cursor(
-    objects: &[Object],
+    objects: &[ArchiveObject],
     store: &str,
     source: &dyn ArchiveSource,
-) -> Result<Cursor, ArchiveError> {
-    let (end, names) = (source.end(), names(store, source));
-    let mut run_ends: BTreeMap<u64, &Object> = BTreeMap::new();
-    for object in objects.iter().filter(|object| is_of(object, &names)) {
-        let known = run_ends.entry(object.last.run).or_insert(object);
+) -> Result<ArchiveCursor, ArchiveError> {
+    let (end, names) = (source.last_applied(), names(store, source));
+    let mut run_ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
+    for object in objects.iter().filter(|object| belongs_to(object, &names)) {
+        let known = run_ends.entry(object.last.incarnation).or_insert(object);
         if object.last.number > known.last.number {
             *known = object;
         }
     }
     // Only the ends of objects are gone on from in a cluster, whose records may lack a position.
     let known = |point: RecordId| {
-        objects.iter().filter(|object| object.has(point)).min_by_key(|object| object.last.number)
+        objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };
     let points: Vec<_> = source
         .resume_points()
         .into_iter()
         .filter_map(|point| Some((point, known(point)?.position)))
         .collect();
-    let mut cursors: Vec<Cursor> =
+    let mut cursors: Vec<ArchiveCursor> =
         run_ends.values().map(|object| (object.last, object.position)).chain(points).collect();
     cursors.sort_by_key(|(record, _)| Reverse(record.number));
     for cursor in &cursors {
         match source.read_after(cursor.0, 0) {
             Ok(_) => return Ok(*cursor),
-            Err(EngineError::Purged | EngineError::Damaged(_)) => {}
+            Err(EngineError::Purged | EngineError::Corrupt(_)) => {}
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
     // An origin's later records are not part of this store. Marking the gap after them would hide that this store lacks them.
-    let is_inherited = |object: &&Object| {
+    let is_inherited = |object: &&ArchiveObject| {
         source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
     };
     let other_ends =

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     assess::{Retention, rescan},
     backoff::Backoff,
-    context::Context,
+    context::ArchiverContext,
     snapshot::take_snapshot,
 };
 use crate::{
@@ -35,8 +35,8 @@ enum Trigger {
 }
 
 /// Runs until it is cancelled and has released its checkpoint.
-pub(super) async fn keep_snapshots(
-    context: &Arc<Context>,
+pub(super) async fn run_snapshot_schedule(
+    context: &Arc<ArchiverContext>,
     store: &Arc<str>,
     cancel: &CancellationToken,
 ) {
@@ -57,8 +57,8 @@ pub(super) async fn keep_snapshots(
             backoff = Backoff::default();
         }
         cancel.run_until_cancelled(scans.run_if_due(context, store, backoff.failures() > 0)).await;
-        let (began, now) = (Instant::now(), context.options.clock.now());
-        let step = if !backoff.is_over(context) {
+        let (started, now) = (Instant::now(), context.options.clock.now());
+        let step = if !backoff.has_elapsed(context) {
             None
         } else if let Some(trigger) =
             snapshot_trigger(context, store, minus(now, SNAPSHOT_INTERVAL_MIN) >= size_triggered_at)
@@ -86,12 +86,12 @@ pub(super) async fn keep_snapshots(
             Some(Ok(())) => context.status.lock().snapshot_problem = None,
             Some(Err(error)) => {
                 // Reading all tables again and again would take the disk from requests.
-                let least = if backoff.failures() == 0 {
+                let minimum = if backoff.failures() == 0 {
                     Duration::ZERO
                 } else {
-                    began.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX)
+                    started.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX)
                 };
-                if let Some(next_try_in_seconds) = backoff.fail(context, least) {
+                if let Some(next_try_in_seconds) = backoff.fail(context, minimum) {
                     tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the earlier snapshots are unchanged");
                 }
                 context.status.lock().snapshot_problem = Some(error.to_string());
@@ -108,7 +108,12 @@ struct PeriodicScans {
 }
 
 impl PeriodicScans {
-    async fn run_if_due(&mut self, context: &Context, store: &Arc<str>, snapshots_fail: bool) {
+    async fn run_if_due(
+        &mut self,
+        context: &ArchiverContext,
+        store: &Arc<str>,
+        snapshots_fail: bool,
+    ) {
         let now = context.options.clock.now();
         let is_failing = {
             let status = context.status.lock();
@@ -135,7 +140,7 @@ impl PeriodicScans {
 }
 
 /// Scans the archive after a snapshot, and fails unless the scan finds that snapshot.
-async fn confirm(context: &Context, store: &Arc<str>) -> Result<(), ArchiveError> {
+async fn confirm(context: &ArchiverContext, store: &Arc<str>) -> Result<(), ArchiveError> {
     rescan(context, store, Retention::Run).await?;
     let exists = context.status.lock().base.is_some();
     if exists {
@@ -146,11 +151,11 @@ async fn confirm(context: &Context, store: &Arc<str>) -> Result<(), ArchiveError
 }
 
 fn snapshot_trigger(
-    context: &Context,
+    context: &ArchiverContext,
     store: &Arc<str>,
     allows_size_trigger: bool,
 ) -> Option<Trigger> {
-    let (end, now) = (context.source.end().0.number, context.options.clock.wall());
+    let (end, now) = (context.source.last_applied().0.number, context.options.clock.wall());
     let status = context.status.lock();
     let Some(base) = &status.base else { return (!status.has_open_gap).then_some(Trigger::Other) };
     if context.finish.is_cancelled() {

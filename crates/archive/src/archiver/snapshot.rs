@@ -6,15 +6,15 @@ use std::{pin::pin, sync::Arc};
 
 use kvstore_storage::{
     Finding,
-    background::{Pace, first_finding, on_quiet_thread},
+    background::{IoThrottle, first_finding, run_in_background_thread},
 };
 use kvstore_types::Timestamp;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    context::Context,
-    status::Base,
+    context::ArchiverContext,
+    status::BaseSnapshots,
     upload::{hash_file, upload_file},
 };
 use crate::{
@@ -22,57 +22,57 @@ use crate::{
     claim,
     error::ArchiveError,
     limits::{READ_BYTES_PER_SECOND, UPLOAD_BYTES_PER_SECOND},
-    object::{Kind, Object},
-    snapshot_list::SnapshotList,
+    manifest::SnapshotManifest,
+    object::{ArchiveObject, ObjectKind},
 };
 
-const CANCELLED: &str = "the snapshot was cut short";
+const CANCELED: &str = "the snapshot was cut short";
 
 /// A snapshot whose files have been uploaded, but whose manifest has not.
-struct Uploaded {
-    snapshot: Object,
-    list: SnapshotList,
+struct UploadedSnapshot {
+    snapshot: ArchiveObject,
+    manifest: SnapshotManifest,
     /// The path of the claim on the new files.
     claim: Option<String>,
 }
 
 pub(super) async fn take_snapshot(
-    context: &Arc<Context>,
+    context: &Arc<ArchiverContext>,
     store: &Arc<str>,
     cancel: &CancellationToken,
 ) -> Result<(), ArchiveError> {
-    let cancelled = || ArchiveError::local(CANCELLED);
+    let canceled = || ArchiveError::local(CANCELED);
     // First, since it fails soonest where the storage is away.
     let stored =
-        cancel.run_until_cancelled(context.archive.list_files()).await.ok_or_else(cancelled)??;
+        cancel.run_until_cancelled(context.archive.list_files()).await.ok_or_else(canceled)??;
     let (gaps, log_bytes, requests) = {
         let status = context.status.lock();
         (status.gaps, status.log_bytes, status.snapshot_requests)
     };
-    let Uploaded { snapshot, list, claim } =
-        store_files_while_there_is_room(context, store, stored, cancel).await?;
+    let UploadedSnapshot { snapshot, manifest, claim } =
+        upload_files_unless_disk_is_low(context, store, stored, cancel).await?;
     cancel
         .run_until_cancelled(wait_for_log(context, &snapshot, gaps))
         .await
-        .ok_or_else(cancelled)??;
+        .ok_or_else(canceled)??;
     // A scan that began before the manifest existed would report an older snapshot as the newest one.
     let _no_scan =
-        cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(cancelled)?;
+        cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(canceled)?;
     cancel
-        .run_until_cancelled(publish(context, &snapshot, &list, claim))
+        .run_until_cancelled(publish(context, &snapshot, &manifest, claim))
         .await
-        .ok_or_else(cancelled)??;
-    let bytes = list.bytes();
+        .ok_or_else(canceled)??;
+    let bytes = manifest.bytes();
     tracing::info!(
         revision = snapshot.position.revision.0,
-        files = list.files.len(),
+        files = manifest.files.len(),
         bytes,
         "a snapshot is in the archive"
     );
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
         let since = status.base.as_ref().map_or(snapshot.position.stamp, |base| base.since);
-        status.set_base(Some(Base { newest: snapshot, bytes, since }));
+        status.set_base(Some(BaseSnapshots { newest: snapshot, bytes, since }));
         status.satisfied_requests = requests;
         status.log_bytes = status.log_bytes.saturating_sub(log_bytes);
     }
@@ -80,24 +80,25 @@ pub(super) async fn take_snapshot(
 }
 
 /// A checkpoint keeps tables on disk that compaction has replaced, so it is dropped once the disk is down to its floor.
-async fn store_files_while_there_is_room(
-    context: &Arc<Context>,
+async fn upload_files_unless_disk_is_low(
+    context: &Arc<ArchiverContext>,
     store: &Arc<str>,
     stored: StoredFiles,
     cancel: &CancellationToken,
-) -> Result<Uploaded, ArchiveError> {
+) -> Result<UploadedSnapshot, ArchiveError> {
     let stop = cancel.child_token();
-    let (own_context, own_store, own_stop) = (Arc::clone(context), Arc::clone(store), stop.clone());
-    let mut work = pin!(on_quiet_thread("archive-snapshot", move || store_files(
-        &own_context,
-        &own_store,
+    let (thread_context, thread_store, thread_stop) =
+        (Arc::clone(context), Arc::clone(store), stop.clone());
+    let mut work = pin!(run_in_background_thread("archive-snapshot", move || upload_files(
+        &thread_context,
+        &thread_store,
         &stored,
-        &own_stop
+        &thread_stop
     )));
     loop {
         tokio::select! {
-            done = &mut work => return done.ok_or_else(|| ArchiveError::local(CANCELLED))?,
-            () = context.tick() => if context.source.is_short_of_space() {
+            done = &mut work => return done.ok_or_else(|| ArchiveError::local(CANCELED))?,
+            () = context.tick() => if context.source.is_low_on_space() {
                 stop.cancel();
                 work.await;
                 return Err(ArchiveError::local("the disk is down to --free-space-floor-mb, so the snapshot is put off; free some space"));
@@ -107,26 +108,26 @@ async fn store_files_while_there_is_room(
 }
 
 /// Blocks.
-fn store_files(
-    context: &Context,
+fn upload_files(
+    context: &ArchiverContext,
     store: &Arc<str>,
     stored: &StoredFiles,
     stop: &CancellationToken,
-) -> Result<Uploaded, ArchiveError> {
-    let taken = context.options.clock.wall();
+) -> Result<UploadedSnapshot, ArchiveError> {
+    let taken_at = context.options.clock.wall();
     let (checkpoint, last, mut position) =
         context.source.checkpoint().map_err(ArchiveError::local)?;
     if position.stamp == Timestamp::ZERO {
         // A store without a write has no time of its own.
-        position.stamp = taken;
+        position.stamp = taken_at;
     }
-    let mut pace = Pace::new(READ_BYTES_PER_SECOND, stop.clone());
-    match first_finding(context.options.check_database, checkpoint.path(), &mut pace) {
-        _ if pace.is_stopped() => return Err(ArchiveError::local(CANCELLED)),
-        Some(Finding { place, what, .. }) => {
+    let mut throttle = IoThrottle::new(READ_BYTES_PER_SECOND, stop.clone());
+    match first_finding(context.options.check_database, checkpoint.path(), &mut throttle) {
+        _ if throttle.is_cancelled() => return Err(ArchiveError::local(CANCELED)),
+        Some(Finding { location, description: what, .. }) => {
             let advice = "Look at the disk of the data (dmesg), and restore the archive into a new directory; keep this one for the writes that are not archived";
             return Err(ArchiveError::Local(format!(
-                "the store is damaged, so no snapshot is taken: {place}: {what}. {advice}"
+                "the store is damaged, so no snapshot is taken: {location}: {what}. {advice}"
             )));
         }
         None => {}
@@ -134,33 +135,43 @@ fn store_files(
     let files: Vec<_> = checkpoint
         .files()
         .iter()
-        .map(|file| hash_file(checkpoint.path(), file, &mut pace))
+        .map(|file| hash_file(checkpoint.path(), file, &mut throttle))
         .collect::<Result<_, _>>()?;
-    let mut pace = Pace::new(UPLOAD_BYTES_PER_SECOND, stop.clone());
+    let mut throttle = IoThrottle::new(UPLOAD_BYTES_PER_SECOND, stop.clone());
     let new_files: Vec<_> = files.iter().filter(|file| stored.verify(file).is_err()).collect();
     let hashes = new_files.iter().map(|file| file.blake3.clone()).collect();
     let claimed = Handle::current()
         .block_on(stop.run_until_cancelled(claim::write(&context.archive, &hashes)));
-    let claim = claimed.ok_or_else(|| ArchiveError::local(CANCELLED))??;
+    let claim = claimed.ok_or_else(|| ArchiveError::local(CANCELED))??;
     for file in new_files {
         Handle::current().block_on(upload_file(
             context,
             checkpoint.path(),
             file,
-            (&mut pace, stop),
+            (&mut throttle, stop),
         ))?;
     }
     let abandoned = context.status.lock().abandoned.clone();
-    let list = SnapshotList::new(context.source.origins(), &abandoned, context.keep(), files);
-    Ok(Uploaded {
-        snapshot: Object::new(store, Kind::Snapshot { taken }, last, position),
-        list,
+    let manifest =
+        SnapshotManifest::new(context.source.origins(), &abandoned, context.keep(), files);
+    Ok(UploadedSnapshot {
+        snapshot: ArchiveObject::new(
+            store,
+            ObjectKind::Snapshot { taken: taken_at },
+            last,
+            position,
+        ),
+        manifest,
         claim,
     })
 }
 
 /// Waits until the archived log reaches the snapshot. `gaps` is the number of gaps before its checkpoint was taken.
-async fn wait_for_log(context: &Context, snapshot: &Object, gaps: u64) -> Result<(), ArchiveError> {
+async fn wait_for_log(
+    context: &ArchiverContext,
+    snapshot: &ArchiveObject,
+    gaps: u64,
+) -> Result<(), ArchiveError> {
     loop {
         {
             let mut status = context.status.lock();
@@ -178,14 +189,14 @@ async fn wait_for_log(context: &Context, snapshot: &Object, gaps: u64) -> Result
 
 /// Writes the manifest once a listing shows all of its files.
 async fn publish(
-    context: &Context,
-    snapshot: &Object,
-    list: &SnapshotList,
+    context: &ArchiverContext,
+    snapshot: &ArchiveObject,
+    manifest: &SnapshotManifest,
     claim: Option<String>,
 ) -> Result<(), ArchiveError> {
     let stored = context.archive.list_files().await?;
-    list.files.iter().try_for_each(|file| stored.verify(file))?;
-    context.archive.put(snapshot.to_string(), list.encode(snapshot).into()).await?;
+    manifest.files.iter().try_for_each(|file| stored.verify(file))?;
+    context.archive.put(snapshot.to_string(), manifest.encode(snapshot).into()).await?;
     // If this fails, retention deletes the claim a day later.
     let _ = context.archive.delete(Vec::from_iter(claim)).await;
     Ok(())

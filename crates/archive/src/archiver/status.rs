@@ -1,4 +1,4 @@
-//! `Status`: how far a session has come, and what health and metrics make of that.
+//! `ArchiverStatus`: how far a session has come, and what health and metrics make of that.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use metrics::{describe_counter, describe_gauge, gauge};
 use crate::{
     archive::REQUESTS_METRIC,
     limits::{LAG_MAX, LOSS_REPORT_MIN},
-    object::Object,
+    object::ArchiveObject,
 };
 
 const BEHIND_SECONDS: &str = "kvstore_archive_behind_seconds";
@@ -17,7 +17,8 @@ const BEHIND_BYTES: &str = "kvstore_archive_behind_bytes";
 const PROBLEM: &str = "kvstore_archive_problem";
 const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
 
-/// The names of the problems in health and in the metric, in the order of [`Status::problems`].
+/// The names of the problems in health and in the metric, in the order of
+/// [`ArchiverStatus::problems`].
 const PROBLEM_KINDS: [&str; 8] = [
     "upload",
     "snapshot",
@@ -32,9 +33,9 @@ const DELETED: &str = "objects that a restore needs were deleted from the archiv
     replaces them. Remove the lifecycle rule or job that deleted them. For a directory, check that it is mounted";
 
 #[derive(Default)]
-pub(super) struct Status {
+pub(super) struct ArchiverStatus {
     /// `None` between sessions.
-    began: Option<Instant>,
+    started: Option<Instant>,
     /// The archive has all log that was written before this.
     pub(super) caught_up: Option<Instant>,
     /// The last archived record; `None` until the archive was listed.
@@ -42,9 +43,9 @@ pub(super) struct Status {
     /// How much of what was appended to the log since its opening is archived.
     pub(super) archived_bytes: u64,
     /// What the log goes on from.
-    pub(super) base: Option<Base>,
+    pub(super) base: Option<BaseSnapshots>,
     /// Since when writes can't be restored for want of that.
-    pub(super) baseless_since: Option<Instant>,
+    pub(super) no_base_since: Option<Instant>,
     /// Log since the last snapshot.
     pub(super) log_bytes: u64,
     /// Gaps that were marked in this session.
@@ -74,22 +75,22 @@ pub(super) struct Status {
 
 /// The snapshots that the log goes on from without a gap.
 #[derive(Clone)]
-pub(super) struct Base {
-    pub(super) newest: Object,
+pub(super) struct BaseSnapshots {
+    pub(super) newest: ArchiveObject,
     /// The total size of the newest snapshot's files.
     pub(super) bytes: u64,
     /// The time of the oldest.
     pub(super) since: Timestamp,
 }
 
-impl Status {
-    pub(super) fn of_session() -> Self {
-        Self { began: Some(Instant::now()), caught_up: Some(Instant::now()), ..Self::default() }
+impl ArchiverStatus {
+    pub(super) fn for_new_session() -> Self {
+        Self { started: Some(Instant::now()), caught_up: Some(Instant::now()), ..Self::default() }
     }
 
-    pub(super) fn set_base(&mut self, base: Option<Base>) {
-        self.baseless_since =
-            if base.is_some() { None } else { self.baseless_since.or(self.caught_up) };
+    pub(super) fn set_base(&mut self, base: Option<BaseSnapshots>) {
+        self.no_base_since =
+            if base.is_some() { None } else { self.no_base_since.or(self.caught_up) };
         self.base = base;
     }
 
@@ -111,17 +112,17 @@ impl Status {
     }
 
     /// `end`: the last record of the store.
-    pub(super) fn health(&self, end: u64, every: Duration) -> Option<ArchiveHealth> {
-        let (began, caught_up) = self.began.zip(self.caught_up)?;
+    pub(super) fn health(&self, end: u64, interval: Duration) -> Option<ArchiveHealth> {
+        let (started, caught_up) = self.started.zip(self.caught_up)?;
         let lag =
             self.archived.is_none_or(|archived| archived.number < end).then(|| caught_up.elapsed());
         let behind = self
-            .baseless_since
+            .no_base_since
             .map(|since| since.elapsed())
             .max(lag)
             .map(|behind| behind.max(Duration::from_nanos(1)));
         let is_slow = self.log_problem.is_none()
-            && lag.is_some_and(|lag| lag.min(began.elapsed()) > every + LAG_MAX);
+            && lag.is_some_and(|lag| lag.min(started.elapsed()) > interval + LAG_MAX);
         let (mut problem_kinds, mut descriptions) = (Vec::new(), Vec::new());
         for (kind, description) in PROBLEM_KINDS
             .into_iter()
@@ -134,7 +135,7 @@ impl Status {
             }
         }
         Some(ArchiveHealth {
-            behind: behind.unwrap_or_default(),
+            lag: behind.unwrap_or_default(),
             restorable_since: self.base.as_ref().map(|base| base.since),
             last_snapshot_at: self.base.as_ref().and_then(|base| base.newest.taken()),
             snapshot_requested: self.is_snapshot_requested(),
@@ -173,7 +174,7 @@ impl Status {
             gauge!(PROBLEM, "kind" => kind)
                 .set(u8::from(health.is_some_and(|health| health.problem_kinds.contains(&kind))));
         }
-        let behind = health.map(|health| health.behind).unwrap_or_default();
+        let behind = health.map(|health| health.lag).unwrap_or_default();
         gauge!(BEHIND_SECONDS).set(behind.as_secs_f64());
         gauge!(BEHIND_BYTES).set(if behind.is_zero() {
             0.0

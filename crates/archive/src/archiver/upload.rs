@@ -9,57 +9,58 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
-use kvstore_storage::background::Pace;
+use kvstore_storage::background::IoThrottle;
 use kvstore_types::{backup::BackupFile, limits::BACKUP_PIECE_BYTES};
 use object_store::MultipartUpload;
 use tokio_util::sync::CancellationToken;
 
-use super::{backoff::Backoff, context::Context};
+use super::{backoff::Backoff, context::ArchiverContext};
 use crate::{
-    archive::{count, parts},
+    archive::{count_request, parts},
     error::ArchiveError,
     limits::{FILE_ATTEMPTS_MAX, PART_BYTES, PARTS_IN_FLIGHT},
-    snapshot_list::ListedFile,
+    manifest::ManifestFile,
 };
 
 /// How long the storage is given to forget the parts of an upload that was given up.
-const ABORT_MAX: Duration = Duration::from_millis(500);
+const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Blocks.
 pub(super) fn hash_file(
     dir: &Path,
     file: &BackupFile,
-    pace: &mut Pace,
-) -> Result<ListedFile, ArchiveError> {
+    throttle: &mut IoThrottle,
+) -> Result<ManifestFile, ArchiveError> {
     let mut reader = FileReader::open(dir, &file.name)?;
     for offset in (0..file.bytes).step_by(BACKUP_PIECE_BYTES) {
-        let piece = reader.read((file.bytes - offset).min(BACKUP_PIECE_BYTES as u64))?;
-        pace.pass(piece.len() as u64).map_err(ArchiveError::local)?;
+        let chunk = reader.read((file.bytes - offset).min(BACKUP_PIECE_BYTES as u64))?;
+        throttle.wait_blocking(chunk.len() as u64).map_err(ArchiveError::local)?;
     }
-    Ok(ListedFile { name: file.name.clone(), bytes: file.bytes, blake3: reader.hash() })
+    Ok(ManifestFile { name: file.name.clone(), bytes: file.bytes, blake3: reader.hash() })
 }
 
 /// Uploads a file, in several attempts where the storage fails. It blocks while it reads.
 pub(super) async fn upload_file(
-    context: &Context,
+    context: &ArchiverContext,
     dir: &Path,
-    file: &ListedFile,
-    (pace, stop): (&mut Pace, &CancellationToken),
+    file: &ManifestFile,
+    (throttle, stop): (&mut IoThrottle, &CancellationToken),
 ) -> Result<(), ArchiveError> {
     let mut backoff = Backoff::default();
     loop {
-        let mut begun = None;
+        let mut multipart = None;
         let attempt = async {
             backoff.wait(context).await;
-            upload(context, FileReader::open(dir, &file.name)?, file, pace, &mut begun).await
+            upload(context, FileReader::open(dir, &file.name)?, file, throttle, &mut multipart)
+                .await
         };
         let result = stop
             .run_until_cancelled(attempt)
             .await
             .unwrap_or_else(|| Err(ArchiveError::local("the upload was cut short")));
-        if let (Err(_), Some(mut begun)) = (&result, begun) {
+        if let (Err(_), Some(mut multipart)) = (&result, multipart) {
             // A rule of the bucket has to remove what stays.
-            let _ = tokio::time::timeout(ABORT_MAX, begun.abort()).await;
+            let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
         }
         match result {
             Err(error @ ArchiveError::Storage(_)) if backoff.failures() + 1 < FILE_ATTEMPTS_MAX => {
@@ -72,35 +73,35 @@ pub(super) async fn upload_file(
 }
 
 async fn upload(
-    context: &Context,
+    context: &ArchiverContext,
     mut reader: FileReader<'_>,
-    file: &ListedFile,
-    pace: &mut Pace,
-    begun: &mut Option<Box<dyn MultipartUpload>>,
+    file: &ManifestFile,
+    throttle: &mut IoThrottle,
+    multipart: &mut Option<Box<dyn MultipartUpload>>,
 ) -> Result<(), ArchiveError> {
     if file.bytes <= PART_BYTES {
-        pace.wait(file.bytes).await.map_err(ArchiveError::local)?;
+        throttle.wait(file.bytes).await.map_err(ArchiveError::local)?;
         let contents = reader.read(file.bytes)?;
-        reader.confirm(file)?;
+        reader.verify_hash(file)?;
         return context.archive.put(file.path(), contents).await;
     }
-    let upload = begun.insert(context.archive.begin_parts(file.path()).await?);
+    let upload = multipart.insert(context.archive.begin_multipart_upload(file.path()).await?);
     let mut in_flight = FuturesUnordered::new();
     for range in parts(file.bytes) {
         // The parts before go on while this one waits for its turn.
-        let mut turn = std::pin::pin!(pace.wait(range.end - range.start));
+        let mut throttled = std::pin::pin!(throttle.wait(range.end - range.start));
         loop {
             tokio::select! {
                 sent = in_flight.try_next(), if !in_flight.is_empty() => drop(sent?),
-                waited = &mut turn, if in_flight.len() < PARTS_IN_FLIGHT => break waited.map_err(ArchiveError::local)?,
+                waited = &mut throttled, if in_flight.len() < PARTS_IN_FLIGHT => break waited.map_err(ArchiveError::local)?,
             }
         }
-        count("put");
+        count_request("put");
         in_flight.push(upload.put_part(reader.read(range.end - range.start)?.into()));
     }
     in_flight.try_collect::<()>().await?;
-    reader.confirm(file)?;
-    count("put");
+    reader.verify_hash(file)?;
+    count_request("put");
     upload.complete().await?;
     Ok(())
 }
@@ -122,17 +123,17 @@ impl<'a> FileReader<'a> {
     }
 
     fn read(&mut self, bytes: u64) -> Result<Bytes, ArchiveError> {
-        let mut piece = vec![0; usize::try_from(bytes).map_err(ArchiveError::local)?];
-        self.file.read_exact(&mut piece).map_err(|error| unreadable(self.name, &error))?;
-        self.hasher.update(&piece);
-        Ok(piece.into())
+        let mut chunk = vec![0; usize::try_from(bytes).map_err(ArchiveError::local)?];
+        self.file.read_exact(&mut chunk).map_err(|error| unreadable(self.name, &error))?;
+        self.hasher.update(&chunk);
+        Ok(chunk.into())
     }
 
     fn hash(&self) -> String {
         self.hasher.finalize().to_hex().to_string()
     }
 
-    fn confirm(&self, file: &ListedFile) -> Result<(), ArchiveError> {
+    fn verify_hash(&self, file: &ManifestFile) -> Result<(), ArchiveError> {
         if self.hash() == file.blake3 {
             Ok(())
         } else {

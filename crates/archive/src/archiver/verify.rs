@@ -14,11 +14,11 @@ use kvstore_storage::ArchiveRole;
 use super::{
     assess::{Retention, rescan},
     backoff::Backoff,
-    context::Context,
-    expected::Expected,
+    context::ArchiverContext,
+    expected::ExpectedObjects,
 };
 use crate::{
-    archive::LABEL,
+    archive::MARKER,
     error::ArchiveError,
     history::minus,
     limits::{
@@ -29,23 +29,23 @@ use crate::{
 
 /// How the archive differs from the last scan, in ascending order of urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Change {
+enum ArchiveChange {
     None,
     /// Another server has uploaded something.
     OtherWriter,
     ObjectMissing,
-    LabelMissing,
+    MarkerMissing,
 }
 
 /// Runs until it is dropped.
-pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
+pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<str>) {
     let clock = &context.options.clock;
     let busy_interval =
         context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
-    let (began, mut verified_record) = (clock.now(), context.status.lock().archived);
-    let (mut verified_at, mut watched_at, mut backoff) = (began, began, Backoff::default());
+    let (started, mut verified_record) = (clock.now(), context.status.lock().archived);
+    let (mut verified_at, mut watched_at, mut backoff) = (started, started, Backoff::default());
     // A server that keeps writing here must not cause a full scan at every verification, so the wait between such scans doubles.
-    let (mut scanned_at, mut scan_wait) = (began, Duration::ZERO);
+    let (mut scanned_at, mut scan_wait) = (started, Duration::ZERO);
     loop {
         context.tick().await;
         let now = clock.now();
@@ -55,25 +55,25 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
         };
         let interval =
             if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
-        let is_complete = backoff.failures() > 0 || minus(now, interval) >= verified_at;
-        let is_watching = (is_diverged || minus(now, OVERLAP_WINDOW) < began)
+        let is_full = backoff.failures() > 0 || minus(now, interval) >= verified_at;
+        let is_watching = (is_diverged || minus(now, OVERLAP_WINDOW) < started)
             && minus(now, VERIFY_INTERVAL) >= watched_at;
-        let may_run = backoff.is_over(context)
+        let may_run = backoff.has_elapsed(context)
             && !context.finish.is_cancelled()
             && context.source.role() == ArchiveRole::Leader;
-        if !may_run || !(is_complete || is_watching) {
+        if !may_run || !(is_full || is_watching) {
             continue;
         }
         let verified = async {
-            match compare(context, store, is_complete).await? {
-                Change::None => scan_wait = Duration::ZERO,
-                Change::OtherWriter if minus(now, scan_wait) < scanned_at => {}
-                Change::OtherWriter => {
+            match compare(context, store, is_full).await? {
+                ArchiveChange::None => scan_wait = Duration::ZERO,
+                ArchiveChange::OtherWriter if minus(now, scan_wait) < scanned_at => {}
+                ArchiveChange::OtherWriter => {
                     rescan(context, store, Retention::Skip).await?;
                     (scanned_at, scan_wait) =
                         (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
                 }
-                change @ (Change::ObjectMissing | Change::LabelMissing) => {
+                change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing) => {
                     assess_loss(context, store, change).await?
                 }
             }
@@ -86,7 +86,7 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
             }
         } else {
             (watched_at, backoff) = (now, Backoff::default());
-            if is_complete {
+            if is_full {
                 (verified_at, verified_record) = (now, archived);
             }
         }
@@ -96,55 +96,58 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
 
 /// Verifies the archive after the last upload of a shutdown, because an operator may remove the data directory after a successful exit.
 /// If objects are missing, this waits for the snapshot that replaces them. An archive that cannot be reached now counts as intact.
-pub(super) async fn verify_before_exit(context: &Context, store: &Arc<str>) {
+pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<str>) {
     let compared =
         tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
-    let Ok(Ok(change @ (Change::ObjectMissing | Change::LabelMissing))) = compared else { return };
+    let Ok(Ok(change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing))) = compared
+    else {
+        return;
+    };
     // The shutdown must report a failure unless the scan or a new snapshot proves that the latest state can be restored.
-    context.status.lock().baseless_since.get_or_insert_with(Instant::now);
+    context.status.lock().no_base_since.get_or_insert_with(Instant::now);
     if let Err(error) = assess_loss(context, store, change).await {
         context.status.lock().verification_problem = Some(error.to_string());
     }
-    while context.status.lock().baseless_since.is_some() {
+    while context.status.lock().no_base_since.is_some() {
         context.tick().await;
     }
 }
 
 async fn assess_loss(
-    context: &Context,
+    context: &ArchiverContext,
     store: &Arc<str>,
-    change: Change,
+    change: ArchiveChange,
 ) -> Result<(), ArchiveError> {
-    if change == Change::LabelMissing {
+    if change == ArchiveChange::MarkerMissing {
         context.status.lock().report_deletion();
     }
     rescan(context, store, Retention::Skip).await?;
-    if change == Change::LabelMissing {
-        context.archive.put(LABEL.into(), Bytes::new()).await
+    if change == ArchiveChange::MarkerMissing {
+        context.archive.put(MARKER.into(), Bytes::new()).await
     } else {
         Ok(())
     }
 }
 
-/// Without `is_complete`, this only looks for other writers and for discarded histories.
+/// Without `is_full`, this only looks for other writers and for discarded histories.
 async fn compare(
-    context: &Context,
+    context: &ArchiverContext,
     store: &Arc<str>,
-    is_complete: bool,
-) -> Result<Change, ArchiveError> {
+    is_full: bool,
+) -> Result<ArchiveChange, ArchiveError> {
     let (archive, mut expected) = (&context.archive, context.expected.lock().await);
     let mut has_other_writer = false;
-    if is_complete {
+    if is_full {
         let top_level = archive.list_top_level().await?;
-        if !top_level.has_label {
-            return Ok(Change::LabelMissing);
+        if !top_level.has_marker {
+            return Ok(ArchiveChange::MarkerMissing);
         }
         has_other_writer =
             top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
     }
-    for path in expected.required.iter().filter(|_| is_complete).chain(&expected.diverged) {
+    for path in expected.required.iter().filter(|_| is_full).chain(&expected.diverged) {
         if !archive.exists(path).await? {
-            return Ok(Change::ObjectMissing);
+            return Ok(ArchiveChange::ObjectMissing);
         }
     }
     if let Some((other, next_record)) = &expected.other_log {
@@ -155,30 +158,30 @@ async fn compare(
             .any(|object| expected.is_new(object));
     }
     let change = compare_own_log(context, store, &mut expected).await?;
-    Ok(change.max(if has_other_writer { Change::OtherWriter } else { Change::None }))
+    Ok(change.max(if has_other_writer { ArchiveChange::OtherWriter } else { ArchiveChange::None }))
 }
 
 /// Follows the log back from the last archived record to the last verified object. Any other new object belongs to another server.
 async fn compare_own_log(
-    context: &Context,
+    context: &ArchiverContext,
     store: &Arc<str>,
-    expected: &mut Expected,
-) -> Result<Change, ArchiveError> {
+    expected: &mut ExpectedObjects,
+) -> Result<ArchiveChange, ArchiveError> {
     let mut needed = context.status.lock().archived.unwrap_or_default();
-    let (mut change, mut newest) = (Change::None, None);
+    let (mut change, mut newest) = (ArchiveChange::None, None);
     for object in context.archive.list_log_from(store, expected.log_from).await?.iter().rev() {
-        if object.has(needed) {
+        if object.covers(needed) {
             needed = object.before().unwrap_or_default();
             newest.get_or_insert(object.first());
         } else if expected.is_new(object) && !context.is_local(object.last) {
-            change = Change::OtherWriter;
+            change = ArchiveChange::OtherWriter;
         }
     }
     if needed.number >= expected.log_from {
-        return Ok(Change::ObjectMissing);
+        return Ok(ArchiveChange::ObjectMissing);
     }
     // The other server's objects must stay within the listed range until a scan has examined them.
-    if change == Change::None {
+    if change == ArchiveChange::None {
         expected.log_from = newest.unwrap_or(expected.log_from);
     }
     Ok(change)

@@ -10,24 +10,28 @@ use crate::{
     archive::Archive,
     history::histories,
     limits::UNMERGED_OBJECTS_MAX,
-    object::{Kind, Object},
+    object::{ArchiveObject, ObjectKind},
 };
 
 #[tokio::test]
 async fn merged_log_objects_keep_their_holes_and_are_deleted_exactly() {
     let (archive, store) =
         (Archive::new(Arc::new(InMemory::new()), "memory"), "cluster-00000001".into());
-    let id = |number| RecordId { number, run: 7 };
+    let id = |number| RecordId { number, incarnation: 7 };
     let position = |number: u64| Position {
         revision: Revision(number),
         stamp: Timestamp::from_micros(number.cast_signed()),
     };
-    let snapshot =
-        Object::new(&store, Kind::Snapshot { taken: Timestamp::ZERO }, id(0), position(0));
+    let snapshot = ArchiveObject::new(
+        &store,
+        ObjectKind::Snapshot { taken: Timestamp::ZERO },
+        id(0),
+        position(0),
+    );
     let log = |number| {
-        Object::new(
+        ArchiveObject::new(
             &store,
-            Kind::Log { before: id(number - 1), lowest: position(number) },
+            ObjectKind::Log { before: id(number - 1), lowest: position(number) },
             id(number),
             position(number),
         )
@@ -47,7 +51,7 @@ async fn merged_log_objects_keep_their_holes_and_are_deleted_exactly() {
         merged.iter().filter(|object| object.is_log() && object.last.number <= 15_000).collect();
     archive.delete_objects(&expired).await.unwrap();
     let deleted = expired.last().unwrap().last.number;
-    let left: Vec<_> = archive
+    let remaining: Vec<_> = archive
         .list()
         .await
         .unwrap()
@@ -57,7 +61,7 @@ async fn merged_log_objects_keep_their_holes_and_are_deleted_exactly() {
         .collect();
     assert!(
         deleted > 14_000
-            && left
+            && remaining
                 == (deleted + 1..=30_000).filter(|number| *number != 20_000).collect::<Vec<_>>()
     );
 }

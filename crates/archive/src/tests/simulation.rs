@@ -7,7 +7,7 @@ use kvstore_types::Timestamp;
 use proptest::prelude::*;
 
 use crate::{
-    object::{Kind, Object},
+    object::{ArchiveObject, ObjectKind},
     selection::Positions,
 };
 
@@ -15,7 +15,7 @@ use crate::{
 pub(super) const HOUR: i64 = 3_600_000_000;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum SimulationStep {
     /// So many records, in one object.
     Write(u64),
     /// The same, after an upload of the first of them whose answer was lost.
@@ -30,21 +30,21 @@ pub(super) enum Step {
     Branch(usize),
 }
 
-pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
+pub(super) fn steps() -> impl Strategy<Value = Vec<SimulationStep>> {
     let step = prop_oneof![
-        5 => (1..4_u64).prop_map(Step::Write),
-        1 => (2..4_u64).prop_map(Step::WriteTwice),
-        3 => Just(Step::Snapshot),
-        2 => Just(Step::Restart),
-        4 => (1..100_i64).prop_map(Step::Wait),
-        1 => Just(Step::Gap),
-        1 => (0..8_usize).prop_map(Step::Branch),
+        5 => (1..4_u64).prop_map(SimulationStep::Write),
+        1 => (2..4_u64).prop_map(SimulationStep::WriteTwice),
+        3 => Just(SimulationStep::Snapshot),
+        2 => Just(SimulationStep::Restart),
+        4 => (1..100_i64).prop_map(SimulationStep::Wait),
+        1 => Just(SimulationStep::Gap),
+        1 => (0..8_usize).prop_map(SimulationStep::Branch),
     ];
     prop::collection::vec(step, 0..30)
 }
 
 pub(super) struct Simulation {
-    pub(super) objects: Vec<Object>,
+    pub(super) objects: Vec<ArchiveObject>,
     pub(super) positions: Positions,
     pub(super) store: Arc<str>,
     pub(super) now: Timestamp,
@@ -53,12 +53,12 @@ pub(super) struct Simulation {
     pub(super) served: Vec<(Timestamp, RecordId)>,
     /// By number and run: the record before, and the position.
     records: HashMap<(u64, u64), (Option<RecordId>, Position)>,
-    run: u64,
+    incarnation: u64,
 }
 
 impl Simulation {
     /// It begins with the snapshot of an empty store, and ends with a write and a snapshot, as before retention.
-    pub(super) fn run(steps: &[Step]) -> Self {
+    pub(super) fn run(steps: &[SimulationStep]) -> Self {
         let now = Timestamp::from_micros(1_000 * HOUR);
         let records =
             HashMap::from([((0, 0), (None, Position { stamp: now, ..Position::default() }))]);
@@ -71,61 +71,63 @@ impl Simulation {
             archived,
             served,
             records,
-            run: 1,
+            incarnation: 1,
         };
-        [Step::Snapshot]
+        [SimulationStep::Snapshot]
             .iter()
             .chain(steps)
-            .chain(&[Step::Write(1), Step::Snapshot])
-            .for_each(|step| simulation.take(*step));
+            .chain(&[SimulationStep::Write(1), SimulationStep::Snapshot])
+            .for_each(|step| simulation.apply(*step));
         simulation
     }
 
     /// A record, and all before it.
     pub(super) fn ancestry(&self, record: RecordId) -> impl Iterator<Item = RecordId> {
-        std::iter::successors(Some(record), |record| self.records[&(record.number, record.run)].0)
+        std::iter::successors(Some(record), |record| {
+            self.records[&(record.number, record.incarnation)].0
+        })
     }
 
     pub(super) fn position(&self, record: RecordId) -> Position {
-        self.records[&(record.number, record.run)].1
+        self.records[&(record.number, record.incarnation)].1
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: SimulationStep) {
         let before = self.archived;
         match step {
-            Step::Write(count) | Step::WriteTwice(count) => {
+            SimulationStep::Write(count) | SimulationStep::WriteTwice(count) => {
                 let records = self.write(before, count);
-                if matches!(step, Step::WriteTwice(_)) {
+                if matches!(step, SimulationStep::WriteTwice(_)) {
                     self.upload(before, &records[..1]);
                 }
                 self.upload(before, &records);
             }
-            Step::Snapshot => self.put(Kind::Snapshot { taken: self.now }, before),
-            Step::Restart => self.run += 1,
-            Step::Wait(hours) => {
+            SimulationStep::Snapshot => self.put(ObjectKind::Snapshot { taken: self.now }, before),
+            SimulationStep::Restart => self.incarnation += 1,
+            SimulationStep::Wait(hours) => {
                 self.now = Timestamp::from_micros(self.now.as_micros() + hours * HOUR)
             }
-            Step::Gap => {
+            SimulationStep::Gap => {
                 let lost = self.write(before, 2)[1];
-                self.run += 1;
+                self.incarnation += 1;
                 let end = self.write(lost, 1)[0];
-                self.put(Kind::Gap { before }, end);
-                self.take(Step::Snapshot);
+                self.put(ObjectKind::Gap { before }, end);
+                self.apply(SimulationStep::Snapshot);
             }
-            Step::Branch(back) => {
+            SimulationStep::Branch(back) => {
                 let is_archived =
-                    |record: &RecordId| self.objects.iter().any(|object| object.has(*record));
+                    |record: &RecordId| self.objects.iter().any(|object| object.covers(*record));
                 self.archived = self
                     .ancestry(before)
                     .filter(is_archived)
                     .take(back + 1)
                     .last()
                     .unwrap_or(before);
-                self.run += 1;
+                self.incarnation += 1;
                 if back % 2 == 0 {
-                    self.store = format!("restored-{}", self.run).into();
+                    self.store = format!("restored-{}", self.incarnation).into();
                 }
-                self.take(Step::Write(1));
+                self.apply(SimulationStep::Write(1));
             }
         }
     }
@@ -133,11 +135,11 @@ impl Simulation {
     fn write(&mut self, mut before: RecordId, count: u64) -> Vec<RecordId> {
         let mut write = || {
             self.now = self.now.plus_seconds(1);
-            let record = RecordId { number: before.number + 1, run: self.run };
+            let record = RecordId { number: before.number + 1, incarnation: self.incarnation };
             let position =
                 Position { revision: self.position(before).revision.next(), stamp: self.now };
             self.records.insert(
-                (record.number, record.run),
+                (record.number, record.incarnation),
                 (Some(std::mem::replace(&mut before, record)), position),
             );
             self.served.push((self.now, record));
@@ -148,15 +150,15 @@ impl Simulation {
 
     fn upload(&mut self, before: RecordId, records: &[RecordId]) {
         let positions: Vec<_> = records.iter().map(|record| self.position(*record)).collect();
-        self.put(Kind::Log { before, lowest: positions[0] }, records[records.len() - 1]);
+        self.put(ObjectKind::Log { before, lowest: positions[0] }, records[records.len() - 1]);
         self.positions.insert(self.objects[self.objects.len() - 1].to_string(), positions);
     }
 
-    fn put(&mut self, kind: Kind, last: RecordId) {
+    fn put(&mut self, kind: ObjectKind, last: RecordId) {
         self.now = self.now.plus_seconds(1);
-        self.objects.push(Object {
+        self.objects.push(ArchiveObject {
             written: self.now,
-            ..Object::new(&self.store, kind, last, self.position(last))
+            ..ArchiveObject::new(&self.store, kind, last, self.position(last))
         });
         self.archived = last;
     }

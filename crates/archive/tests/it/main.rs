@@ -1,9 +1,9 @@
 //! The archive of a real store, on a storage that fails, counts and stalls, and by a clock that the test sets.
 
-mod moments;
+mod harness;
 mod outages;
+mod point_in_time;
 mod retention;
-mod rig;
 mod snapshots;
 mod storage;
 mod verification;

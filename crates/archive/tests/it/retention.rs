@@ -13,35 +13,35 @@ use kvstore_storage::Clock as _;
 use kvstore_types::Timestamp;
 
 use crate::{
-    rig::{DAY, DEADLINE, Node, Rig, State, checked, until},
-    storage::Fate,
+    harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, StoreContents, run_check, wait_until},
+    storage::RequestBehavior,
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Writes, lets a day pass, and waits for the snapshot. Gives a time after the write, and the state then.
-async fn a_day(rig: &Rig, node: &Node) -> (Timestamp, State) {
-    node.caught_up().await;
-    let newest = rig.storage.paths("/snapshots/").pop();
-    node.put("k", format!("{:?}", rig.clock.now())).await;
-    node.caught_up().await;
-    let day = (rig.clock.now().plus_seconds(1), node.state().await);
-    rig.clock.advance(DAY + Duration::from_secs(60));
-    until("a snapshot", || rig.storage.paths("/snapshots/").pop() != newest).await;
+async fn simulate_day(harness: &ArchiveHarness, node: &ArchivedNode) -> (Timestamp, StoreContents) {
+    node.wait_until_archived().await;
+    let newest = harness.storage.paths("/snapshots/").pop();
+    node.put("k", format!("{:?}", harness.clock.now())).await;
+    node.wait_until_archived().await;
+    let day = (harness.clock.now().plus_seconds(1), node.state().await);
+    harness.clock.advance(DAY + Duration::from_secs(60));
+    wait_until("a snapshot", || harness.storage.paths("/snapshots/").pop() != newest).await;
     day
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_moment_in_the_window_needs_is_deleted() {
-    let rig = Rig::new();
-    let node = rig.start("data").await;
-    let mut days = vec![a_day(&rig, &node).await];
-    let first_files = rig.storage.paths("files/");
+async fn objects_outside_the_retention_period_are_deleted() {
+    let harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    let mut days = vec![simulate_day(&harness, &node).await];
+    let first_files = harness.storage.paths("files/");
     for _ in 0..6 {
-        days.push(a_day(&rig, &node).await);
+        days.push(simulate_day(&harness, &node).await);
     }
-    until("old lists, log and files go", || {
-        let count = |part| rig.storage.paths(part).len();
+    wait_until("old lists, log and files go", || {
+        let count = |part| harness.storage.paths(part).len();
         count("/snapshots/") == 4
             && count("/log/") == 3
             && first_files.iter().any(|file| count(file) == 0)
@@ -49,134 +49,145 @@ async fn what_no_moment_in_the_window_needs_is_deleted() {
     .await;
     // Three days are kept.
     for (time, state) in &days[3..] {
-        assert_eq!(&rig.restored_at(*time).await.expect("in the window"), state);
+        assert_eq!(&harness.restored_at(*time).await.expect("in the window"), state);
     }
     assert!(
-        matches!(rig.restored_at(days[2].0).await, Err(ArchiveError::Refused(text)) if text.contains("before the first snapshot"))
+        matches!(harness.restored_at(days[2].0).await, Err(ArchiveError::Rejected(text)) if text.contains("before the first snapshot"))
     );
-    let report = checked(&rig.storage).await;
+    let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty(), "{report:?}");
-    until("health says since when", || {
-        node.health().restorable_since == Some(report.spans[0].from.stamp)
+    wait_until("health says since when", || {
+        node.health().restorable_since == Some(report.ranges[0].from.stamp)
     })
     .await;
 }
 
 /// Retention waited for a snapshot, which a full storage does not take.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shorter_window_makes_room_in_a_full_storage() {
-    let mut rig = Rig::new();
-    let node = rig.start("data").await;
+async fn shorter_retention_period_frees_space_in_a_full_object_store() {
+    let mut harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
     for _ in 0..3 {
-        a_day(&rig, &node).await;
+        simulate_day(&harness, &node).await;
     }
     assert!(node.stop(DEADLINE).await);
-    rig.keep = Some(DAY);
-    let storage = rig.storage.clone();
+    harness.keep = Some(DAY);
+    let storage = harness.storage.clone();
     let is_full = move || storage.paths("/snapshots/").len() > 2;
-    rig.storage.decide(
-        move |operation, _| {
-            if operation == "put" && is_full() { Fate::Refused } else { Fate::Served }
-        },
-    );
-    let node = rig.start("data").await;
+    harness.storage.set_policy(move |operation, _| {
+        if operation == "put" && is_full() {
+            RequestBehavior::Rejected
+        } else {
+            RequestBehavior::Served
+        }
+    });
+    let node = harness.start("data").await;
     node.put("k", "waits for room").await;
-    node.reports("the storage refuses").await;
-    rig.clock.advance(Duration::from_secs(3_600));
-    node.caught_up().await;
-    assert_eq!(rig.restored().await, node.state().await);
+    node.wait_for_problem("the storage refuses").await;
+    harness.clock.advance(Duration::from_secs(3_600));
+    node.wait_until_archived().await;
+    assert_eq!(harness.restored().await, node.state().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_was_years_ahead_deletes_nothing_and_both_sides_are_found() {
-    let rig = Rig::new();
-    let node = rig.start("data").await;
-    let before = [a_day(&rig, &node).await, a_day(&rig, &node).await];
+async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
+    let harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    let before = [simulate_day(&harness, &node).await, simulate_day(&harness, &node).await];
     assert!(node.stop(DEADLINE).await);
-    let (right, objects) = (rig.clock.now(), rig.storage.paths(""));
+    let (correct_time, objects) = (harness.clock.now(), harness.storage.paths(""));
 
-    rig.clock.advance(3_650 * DAY);
-    let node = rig.start("data").await;
+    harness.clock.advance(3_650 * DAY);
+    let node = harness.start("data").await;
     node.put("ahead", "v").await;
-    until("a snapshot by the wrong clock", || rig.storage.paths("/snapshots/").len() == 4).await;
+    wait_until("a snapshot by the wrong clock", || harness.storage.paths("/snapshots/").len() == 4)
+        .await;
     // The survey after it finds all old. A loaded machine can hide a fault by this wait, and fail no sound run.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
 
-    rig.clock.set(right.plus_seconds(600));
-    let node = rig.start("data").await;
+    harness.clock.set(correct_time.plus_seconds(600));
+    let node = harness.start("data").await;
     node.put("set right", "v").await;
-    let after = (rig.clock.now().plus_seconds(1), node.state().await);
-    rig.clock.advance(Duration::from_secs(7_200));
-    until("a snapshot by the right one", || rig.storage.paths("/snapshots/").len() == 5).await;
+    let after = (harness.clock.now().plus_seconds(1), node.state().await);
+    harness.clock.advance(Duration::from_secs(7_200));
+    wait_until("a snapshot by the right one", || harness.storage.paths("/snapshots/").len() == 5)
+        .await;
     node.put("later", "v").await;
     assert!(node.stop(DEADLINE).await);
-    let left = rig.storage.paths("");
-    assert_eq!(objects.iter().find(|path| !left.contains(path)), None);
+    let remaining = harness.storage.paths("");
+    assert_eq!(objects.iter().find(|path| !remaining.contains(path)), None);
     for (time, state) in before.iter().chain([&after]) {
-        assert_eq!(&rig.restored_at(*time).await.expect("restorable"), state);
+        assert_eq!(&harness.restored_at(*time).await.expect("restorable"), state);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_that_meets_a_deleted_object_plans_again() {
-    let rig = Rig::new();
-    let node = rig.start("data").await;
-    let (_, last) = a_day(&rig, &node).await;
+async fn restore_replans_if_an_object_is_deleted_concurrently() {
+    let harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    let (_, last) = simulate_day(&harness, &node).await;
     assert!(node.stop(DEADLINE).await);
-    let list = rig.storage.paths("/snapshots/").pop().expect("a list");
-    let (is_asked_for, is_deleted) =
+    let manifest = harness.storage.paths("/snapshots/").pop().expect("a list");
+    let (is_requested, is_deleted) =
         (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (asked, deleted, stalled) =
-        (Arc::clone(&is_asked_for), Arc::clone(&is_deleted), list.clone());
-    rig.storage.decide(move |_, path| {
-        asked.fetch_or(path == stalled, Ordering::Relaxed);
+    let (requested, deleted, stalled) =
+        (Arc::clone(&is_requested), Arc::clone(&is_deleted), manifest.clone());
+    harness.storage.set_policy(move |_, path| {
+        requested.fetch_or(path == stalled, Ordering::Relaxed);
         if path == stalled && !deleted.load(Ordering::Relaxed) {
-            Fate::Stalled
+            RequestBehavior::Stalled
         } else {
-            Fate::Served
+            RequestBehavior::Served
         }
     });
     let delete = async {
-        until("the restore has its plan", || is_asked_for.load(Ordering::Relaxed)).await;
-        rig.storage.lose(&list).await;
+        wait_until("the restore has its plan", || is_requested.load(Ordering::Relaxed)).await;
+        harness.storage.remove(&manifest).await;
         is_deleted.store(true, Ordering::Relaxed);
     };
-    let (faults, ()) = tokio::join!(rig.restore_into(&rig.storage, "restored", None), delete);
-    assert_eq!(faults.expect("restored from the snapshot before"), [format!("{list} is missing")]);
-    assert_eq!(crate::rig::state(&*rig.open(&rig.config("restored")).await).await, last);
+    let (errors, ()) =
+        tokio::join!(harness.restore_into(&harness.storage, "restored", None), delete);
+    assert_eq!(
+        errors.expect("restored from the snapshot before"),
+        [format!("{manifest} is missing")]
+    );
+    assert_eq!(
+        crate::harness::state(&*harness.open(&harness.config("restored")).await).await,
+        last
+    );
 }
 
 /// Lets time pass, writes, and waits for the snapshot that this triggers.
-async fn a_snapshot_after(rig: &Rig, node: &Node, time: Duration) {
-    rig.clock.advance(time);
+async fn snapshot_after(harness: &ArchiveHarness, node: &ArchivedNode, time: Duration) {
+    harness.clock.advance(time);
     node.put("k", "v").await;
-    let taken = format!("-{}", rig.clock.now().as_micros());
-    until("a snapshot", || {
-        rig.storage.paths("/snapshots/").iter().any(|path| path.ends_with(&taken))
+    let taken = format!("-{}", harness.clock.now().as_micros());
+    wait_until("a snapshot", || {
+        harness.storage.paths("/snapshots/").iter().any(|path| path.ends_with(&taken))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_of_another_application_stay_and_files_of_an_unfinished_snapshot_are_deleted() {
-    let rig = Rig::new();
-    let node = rig.start("data").await;
-    node.caught_up().await;
+async fn unfinished_snapshot_files_are_deleted_but_foreign_files_are_kept() {
+    let harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    node.wait_until_archived().await;
     let foreign = format!("files/{}", "ab".repeat(32));
-    rig.storage.insert(&foreign).await;
-    let before = rig.storage.paths("files/");
-    rig.storage.decide(|operation, path| {
+    harness.storage.insert(&foreign).await;
+    let before = harness.storage.paths("files/");
+    harness.storage.set_policy(|operation, path| {
         if operation == "put" && path.contains("/snapshots/") {
-            Fate::Refused
+            RequestBehavior::Rejected
         } else {
-            Fate::Served
+            RequestBehavior::Served
         }
     });
     node.put("k", "in a snapshot that fails").await;
-    rig.clock.advance(DAY);
-    node.reports("the storage refuses").await;
-    let unfinished: Vec<_> = rig
+    harness.clock.advance(DAY);
+    node.wait_for_problem("the storage refuses").await;
+    let unfinished: Vec<_> = harness
         .storage
         .paths("files/")
         .into_iter()
@@ -184,139 +195,154 @@ async fn files_of_another_application_stay_and_files_of_an_unfinished_snapshot_a
         .collect();
     assert!(node.stop(DEADLINE).await);
 
-    rig.storage.set(Fate::Served);
-    let node = rig.start("data").await;
+    harness.storage.set(RequestBehavior::Served);
+    let node = harness.start("data").await;
     for _ in 0..6 {
-        a_day(&rig, &node).await;
+        simulate_day(&harness, &node).await;
     }
-    until("retention has run", || {
-        rig.storage.paths("/snapshots/").len() == 4 && rig.storage.paths(".claim").is_empty()
+    wait_until("retention has run", || {
+        harness.storage.paths("/snapshots/").len() == 4
+            && harness.storage.paths(".claim").is_empty()
     })
     .await;
-    assert_eq!(rig.storage.paths(&foreign), [&*foreign]);
+    assert_eq!(harness.storage.paths(&foreign), [&*foreign]);
     assert!(!unfinished.is_empty());
-    let report = checked(&rig.storage).await;
+    let report = run_check(&harness.storage).await;
     assert_eq!(
         report.objects + 1,
-        rig.storage.paths("files/").len() + rig.storage.paths("/log/").len(),
+        harness.storage.paths("files/").len() + harness.storage.paths("/log/").len(),
         "every other file is in use"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_does_not_delete_the_history_of_an_idle_server() {
-    let rig = Rig::new();
-    let production = rig.start("production").await;
-    production.caught_up().await;
-    rig.restore_into(&rig.storage, "copy", None).await.expect("restorable");
+async fn restored_clone_does_not_delete_the_history_of_an_idle_server() {
+    let harness = ArchiveHarness::new();
+    let production = harness.start("production").await;
+    production.wait_until_archived().await;
+    harness.restore_into(&harness.storage, "copy", None).await.expect("restorable");
     production.put("order", "only in production").await;
     assert!(production.stop(DEADLINE).await);
-    let objects = rig.storage.paths("");
+    let objects = harness.storage.paths("");
 
-    let copy = rig.start("copy").await;
-    until("the first snapshot of the copy", || rig.storage.paths("/snapshots/").len() == 2).await;
+    let copy = harness.start("copy").await;
+    wait_until("the first snapshot of the copy", || {
+        harness.storage.paths("/snapshots/").len() == 2
+    })
+    .await;
     for _ in 0..6 {
-        a_snapshot_after(&rig, &copy, DAY + HOUR).await;
+        snapshot_after(&harness, &copy, DAY + HOUR).await;
     }
-    let left = rig.storage.paths("");
-    assert_eq!(objects.iter().find(|path| !left.contains(path)), None);
-    copy.reports("revisions 1 to 1 of history").await;
+    let remaining = harness.storage.paths("");
+    assert_eq!(objects.iter().find(|path| !remaining.contains(path)), None);
+    copy.wait_for_problem("revisions 1 to 1 of history").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_history_that_a_point_in_time_restore_left_behind_expires() {
-    let rig = Rig::new();
-    let node = rig.start("data").await;
-    let (before_mistake, _) = a_day(&rig, &node).await;
+async fn history_abandoned_by_a_point_in_time_restore_expires() {
+    let harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    let (before_mistake, _) = simulate_day(&harness, &node).await;
     node.put("k", "mistake").await;
     assert!(node.stop(DEADLINE).await);
-    let abandoned = rig.storage.paths("/log/");
-    rig.restore_into(&rig.storage, "restored", Some(kvstore_archive::Moment::Time(before_mistake)))
+    let abandoned = harness.storage.paths("/log/");
+    harness
+        .restore_into(
+            &harness.storage,
+            "restored",
+            Some(kvstore_archive::PointInTime::Time(before_mistake)),
+        )
         .await
         .expect("restorable");
-    let node = rig.start("restored").await;
+    let node = harness.start("restored").await;
     for _ in 0..6 {
-        a_snapshot_after(&rig, &node, DAY + HOUR).await;
+        snapshot_after(&harness, &node, DAY + HOUR).await;
         assert_eq!(node.health().problem, None);
     }
-    until("the old log is deleted", || {
-        abandoned.iter().all(|path| rig.storage.paths(path).is_empty())
+    wait_until("the old log is deleted", || {
+        abandoned.iter().all(|path| harness.storage.paths(path).is_empty())
     })
     .await;
 }
 
 /// Restores into a new directory, writes, and stops after the new store's first snapshot. Returns the number of requests.
-async fn a_short_life(rig: &Rig, name: &str) -> usize {
-    rig.clock.advance(DAY);
-    rig.storage.take_requests();
-    rig.restore_into(&rig.storage, name, None).await.expect("restorable");
-    let (known, node) = (rig.storage.paths("/snapshots/"), rig.start(name).await);
+async fn run_short_lived_server(harness: &ArchiveHarness, name: &str) -> usize {
+    harness.clock.advance(DAY);
+    harness.storage.take_requests();
+    harness.restore_into(&harness.storage, name, None).await.expect("restorable");
+    let (known, node) = (harness.storage.paths("/snapshots/"), harness.start(name).await);
     node.put("k", name.to_owned()).await;
-    until("a snapshot", || {
-        rig.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))
+    wait_until("a snapshot", || {
+        harness.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))
     })
     .await;
     // This gives the scan after the snapshot time to finish. If a loaded machine interrupts it, the next life deletes what it left.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(node.stop(DEADLINE).await);
-    rig.storage.take_requests().len()
+    harness.storage.take_requests().len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_runs_in_a_process_that_lives_for_less_than_an_hour() {
-    let mut rig = Rig::new();
-    rig.keep = Some(HOUR);
-    assert!(rig.start("first").await.stop(DEADLINE).await);
+    let mut harness = ArchiveHarness::new();
+    harness.keep = Some(HOUR);
+    assert!(harness.start("first").await.stop(DEADLINE).await);
     let mut requests = Vec::new();
     for day in 1..=30 {
-        requests.push(a_short_life(&rig, &day.to_string()).await);
-        std::fs::remove_dir_all(rig.path(&day.to_string())).expect("removable");
+        requests.push(run_short_lived_server(&harness, &day.to_string()).await);
+        std::fs::remove_dir_all(harness.path(&day.to_string())).expect("removable");
     }
-    let least = |days: &[usize]| days.iter().copied().min().expect("some days");
-    assert!(least(&requests[25..]) <= least(&requests[5..10]) + 20, "{requests:?}");
-    assert!(rig.storage.paths("/snapshots/").len() < 10);
+    let minimum = |days: &[usize]| days.iter().copied().min().expect("some days");
+    assert!(minimum(&requests[25..]) <= minimum(&requests[5..10]) + 20, "{requests:?}");
+    assert!(harness.storage.paths("/snapshots/").len() < 10);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_server_keeps_the_recorded_retention_period() {
-    let mut rig = Rig::new();
-    rig.keep = Some(90 * DAY);
-    let node = rig.start("data").await;
-    let (first_day, state) = a_day(&rig, &node).await;
-    a_day(&rig, &node).await;
-    a_day(&rig, &node).await;
+    let mut harness = ArchiveHarness::new();
+    harness.keep = Some(90 * DAY);
+    let node = harness.start("data").await;
+    let (first_day, state) = simulate_day(&harness, &node).await;
+    simulate_day(&harness, &node).await;
+    simulate_day(&harness, &node).await;
     assert!(node.stop(DEADLINE).await);
-    rig.keep = None;
-    rig.restore_into(&rig.storage, "restored", None).await.expect("restorable");
-    let node = rig.start("restored").await;
+    harness.keep = None;
+    harness.restore_into(&harness.storage, "restored", None).await.expect("restorable");
+    let node = harness.start("restored").await;
     for _ in 0..4 {
-        a_snapshot_after(&rig, &node, 10 * DAY).await;
+        snapshot_after(&harness, &node, 10 * DAY).await;
     }
-    assert_eq!(rig.restored_at(first_day).await.expect("within 90 days"), state);
+    assert_eq!(harness.restored_at(first_day).await.expect("within 90 days"), state);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
-    let rig = Rig::new();
-    let node = rig.start("data").await;
-    node.caught_up().await;
-    rig.storage
-        .decide(|operation, _| if operation == "delete" { Fate::Refused } else { Fate::Served });
+    let harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    node.wait_until_archived().await;
+    harness.storage.set_policy(|operation, _| {
+        if operation == "delete" { RequestBehavior::Rejected } else { RequestBehavior::Served }
+    });
     for _ in 0..5 {
-        a_day(&rig, &node).await;
+        simulate_day(&harness, &node).await;
     }
-    node.reports("the storage refuses").await;
+    node.wait_for_problem("the storage refuses").await;
     // The clock no longer advances, so no retry is due. A loaded machine can hide a bug during these waits but cannot fail the test.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    rig.storage.take_requests();
+    harness.storage.take_requests();
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(
-        rig.storage.take_requests().iter().filter(|(operation, _)| *operation == "delete").count()
+        harness
+            .storage
+            .take_requests()
+            .iter()
+            .filter(|(operation, _)| *operation == "delete")
+            .count()
             < 4
     );
     assert_eq!(node.health().problem_kinds, ["retention"]);
 
-    rig.storage.set(Fate::Served);
-    rig.clock.advance(6 * HOUR);
-    until("the problem ends", || node.health().problem.is_none()).await;
+    harness.storage.set(RequestBehavior::Served);
+    harness.clock.advance(6 * HOUR);
+    wait_until("the problem ends", || node.health().problem.is_none()).await;
 }

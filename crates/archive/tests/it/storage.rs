@@ -1,4 +1,5 @@
-//! `Storage`: object storage in memory that fails, stalls and counts as a test says, and dates its objects by the test's clock.
+//! `MockObjectStore`: object storage in memory that fails, stalls and counts as a test says, and
+//! dates its objects by the test's clock.
 
 use std::{
     collections::BTreeMap,
@@ -19,21 +20,21 @@ use parking_lot::Mutex;
 
 /// What becomes of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum RequestBehavior {
     Served,
-    Refused,
+    Rejected,
     /// It takes effect, and its sender gets an error.
-    AnswerLost,
+    ResponseLost,
     /// It waits until it gets another fate.
     Stalled,
 }
 
-type Policy = Box<dyn FnMut(&str, &str) -> Fate + Send>;
+type Policy = Box<dyn FnMut(&str, &str) -> RequestBehavior + Send>;
 
 #[derive(Clone)]
-pub(crate) struct Storage(Arc<Shared>);
+pub(crate) struct MockObjectStore(Arc<MockState>);
 
-struct Shared {
+struct MockState {
     objects: InMemory,
     clock: Arc<ManualClock>,
     dates: Mutex<BTreeMap<Path, u64>>,
@@ -41,18 +42,24 @@ struct Shared {
     /// Each as its operation and its path.
     requests: Mutex<Vec<(&'static str, String)>>,
     /// The storage as it was after each change, once that is asked for.
-    states: Mutex<Option<Vec<Storage>>>,
+    states: Mutex<Option<Vec<MockObjectStore>>>,
 }
 
-impl Storage {
+impl MockObjectStore {
     pub(crate) fn new(clock: &Arc<ManualClock>) -> Self {
-        Self::of(InMemory::new(), BTreeMap::new(), clock)
+        Self::with_objects(InMemory::new(), BTreeMap::new(), clock)
     }
 
-    fn of(objects: InMemory, dates: BTreeMap<Path, u64>, clock: &Arc<ManualClock>) -> Self {
-        let (policy, clock) =
-            (Mutex::new(Box::new(|_: &str, _: &str| Fate::Served) as Policy), Arc::clone(clock));
-        Self(Arc::new(Shared {
+    fn with_objects(
+        objects: InMemory,
+        dates: BTreeMap<Path, u64>,
+        clock: &Arc<ManualClock>,
+    ) -> Self {
+        let (policy, clock) = (
+            Mutex::new(Box::new(|_: &str, _: &str| RequestBehavior::Served) as Policy),
+            Arc::clone(clock),
+        );
+        Self(Arc::new(MockState {
             objects,
             clock,
             dates: Mutex::new(dates),
@@ -63,12 +70,15 @@ impl Storage {
     }
 
     /// Decides from now on by the operation (`put`, `part`, `get`, `list`, `delete`) and the path.
-    pub(crate) fn decide(&self, policy: impl FnMut(&str, &str) -> Fate + Send + 'static) {
+    pub(crate) fn set_policy(
+        &self,
+        policy: impl FnMut(&str, &str) -> RequestBehavior + Send + 'static,
+    ) {
         *self.0.policy.lock() = Box::new(policy);
     }
 
-    pub(crate) fn set(&self, fate: Fate) {
-        self.decide(move |_, _| fate);
+    pub(crate) fn set(&self, behavior: RequestBehavior) {
+        self.set_policy(move |_, _| behavior);
     }
 
     /// The requests since the last call.
@@ -98,7 +108,7 @@ impl Storage {
     }
 
     /// Deletes an object without a request.
-    pub(crate) async fn lose(&self, path: &str) {
+    pub(crate) async fn remove(&self, path: &str) {
         self.0.dates.lock().remove(&path.into());
         self.0.objects.delete(&path.into()).await.expect("deleted");
     }
@@ -110,14 +120,14 @@ impl Storage {
         serve: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         self.0.requests.lock().push((operation, path.to_string()));
-        let refusal = || Error::Generic { store: "test", source: "the storage refuses".into() };
+        let rejection = || Error::Generic { store: "test", source: "the storage refuses".into() };
         loop {
-            let fate = (self.0.policy.lock())(operation, path.as_ref());
-            match fate {
-                Fate::Served => return serve.await,
-                Fate::Refused => return Err(refusal()),
-                Fate::AnswerLost => return serve.await.and(Err(refusal())),
-                Fate::Stalled => kvstore_testkit::pause().await,
+            let behavior = (self.0.policy.lock())(operation, path.as_ref());
+            match behavior {
+                RequestBehavior::Served => return serve.await,
+                RequestBehavior::Rejected => return Err(rejection()),
+                RequestBehavior::ResponseLost => return serve.await.and(Err(rejection())),
+                RequestBehavior::Stalled => kvstore_testkit::pause().await,
             }
         }
     }
@@ -134,7 +144,7 @@ impl Storage {
             .map_or(now, |last| last + 1);
         dates.insert(path.clone(), date);
         if let Some(states) = &mut *self.0.states.lock() {
-            states.push(Self::of(self.0.objects.fork(), dates.clone(), &self.0.clock));
+            states.push(Self::with_objects(self.0.objects.fork(), dates.clone(), &self.0.clock));
         }
         Ok(stored)
     }
@@ -154,7 +164,7 @@ impl Storage {
 }
 
 #[async_trait]
-impl ObjectStore for Storage {
+impl ObjectStore for MockObjectStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, _: PutOptions) -> Result<PutResult> {
         self.request("put", path, self.store(path, payload)).await
     }
@@ -165,7 +175,11 @@ impl ObjectStore for Storage {
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         self.request("part", path, async { Ok(()) }).await?;
-        Ok(Box::new(Parts { storage: self.clone(), path: path.clone(), parts: Vec::new() }))
+        Ok(Box::new(MockMultipartUpload {
+            storage: self.clone(),
+            path: path.clone(),
+            parts: Vec::new(),
+        }))
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
@@ -180,11 +194,11 @@ impl ObjectStore for Storage {
         let delete = move |path: Path| {
             let storage = storage.clone();
             async move {
-                let lose = async {
-                    storage.lose(path.as_ref()).await;
+                let remove = async {
+                    storage.remove(path.as_ref()).await;
                     Ok(path.clone())
                 };
-                storage.request("delete", &path, lose).await
+                storage.request("delete", &path, remove).await
             }
         };
         paths.and_then(delete).boxed()
@@ -210,14 +224,14 @@ impl ObjectStore for Storage {
 }
 
 #[derive(Debug)]
-struct Parts {
-    storage: Storage,
+struct MockMultipartUpload {
+    storage: MockObjectStore,
     path: Path,
     parts: Vec<PutPayload>,
 }
 
 #[async_trait]
-impl MultipartUpload for Parts {
+impl MultipartUpload for MockMultipartUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
         self.parts.push(part);
         let (storage, path) = (self.storage.clone(), self.path.clone());
@@ -233,13 +247,13 @@ impl MultipartUpload for Parts {
     }
 }
 
-impl fmt::Display for Storage {
+impl fmt::Display for MockObjectStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the test's storage")
     }
 }
 
-impl fmt::Debug for Storage {
+impl fmt::Debug for MockObjectStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

@@ -1,6 +1,6 @@
 //! What the client makes of answers, given by a server that says what the test tells it to.
 
-mod earlier;
+mod compatibility;
 mod outcomes;
 mod paths;
 mod retries;

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use kvstore_client::{Client, ClientError, DeleteOptions, PutOptions, Retries, WriteOutcome};
 use kvstore_types::{IdempotencyKey, Key};
 
-use crate::scripted::{Step, answer, problem, serve};
+use crate::scripted::{ScriptStep, problem, response, serve};
 
 const ENTRY: &str =
     r#"{"key":"k","value":"v","version":1,"revision":7,"created_at":"a","updated_at":"b"}"#;
 
-async fn put_error(step: Step) -> ClientError {
+async fn put_error(step: ScriptStep) -> ClientError {
     let (url, served) = serve(vec![step]).await;
     let client = Client::new(&url, None).expect("an address").with_retries(Retries::KeyedWrites);
     let error = client
@@ -29,24 +29,24 @@ fn key() -> Key {
 }
 
 #[tokio::test]
-async fn a_failure_that_does_not_say_so_is_not_taken_as_not_applied() {
+async fn outcome_is_unknown_unless_the_response_rules_out_the_write() {
     let cases = [
         (problem(503, r#","outcome":"not_applied""#), WriteOutcome::NotApplied),
         (problem(507, r#","outcome":"not_applied""#), WriteOutcome::NotApplied),
         (problem(504, r#","outcome":"unknown""#), WriteOutcome::Unknown),
         (problem(503, ""), WriteOutcome::Unknown),
         (
-            answer("502 Bad Gateway", &["Content-Type: text/html"], "<h1>proxy</h1>"),
+            response("502 Bad Gateway", &["Content-Type: text/html"], "<h1>proxy</h1>"),
             WriteOutcome::Unknown,
         ),
         (
-            answer("413 Content Too Large", &["Content-Type: text/html"], "<h1>proxy</h1>"),
+            response("413 Content Too Large", &["Content-Type: text/html"], "<h1>proxy</h1>"),
             WriteOutcome::NotApplied,
         ),
-        (answer("302 Found", &["Location: http://127.0.0.1:1/"], ""), WriteOutcome::Unknown),
-        (answer("200 OK", &[], "hello"), WriteOutcome::Unknown),
+        (response("302 Found", &["Location: http://127.0.0.1:1/"], ""), WriteOutcome::Unknown),
+        (response("200 OK", &[], "hello"), WriteOutcome::Unknown),
         (problem(400, ""), WriteOutcome::NotApplied),
-        (Step::Close, WriteOutcome::Unknown),
+        (ScriptStep::Close, WriteOutcome::Unknown),
     ];
     for (number, (step, expected)) in cases.into_iter().enumerate() {
         let error = put_error(step).await;
@@ -55,7 +55,7 @@ async fn a_failure_that_does_not_say_so_is_not_taken_as_not_applied() {
 }
 
 #[tokio::test]
-async fn nothing_listens_is_not_applied() {
+async fn refused_connection_is_not_applied() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     drop(listener);
@@ -69,10 +69,10 @@ async fn nothing_listens_is_not_applied() {
 }
 
 #[tokio::test]
-async fn an_answer_about_another_key_is_refused() {
+async fn response_for_another_key_is_rejected() {
     for header in ["KV-Key: other", "X: y", "KV-Key: k%2F"] {
         let error =
-            put_error(answer("201 Created", &[header, "Content-Type: application/json"], ENTRY))
+            put_error(response("201 Created", &[header, "Content-Type: application/json"], ENTRY))
                 .await;
         assert!(matches!(error, ClientError::BadAnswer(_)), "{header}: {error:?}");
         assert_eq!(error.outcome(), WriteOutcome::Unknown, "{header}");
@@ -80,8 +80,8 @@ async fn an_answer_about_another_key_is_refused() {
 }
 
 #[tokio::test]
-async fn a_failed_condition_tells_the_revision_there_is() {
-    let step = answer(
+async fn failed_condition_reports_the_current_revision() {
+    let step = response(
         "412 X",
         &["ETag: \"9\"", "Content-Type: application/problem+json"],
         r#"{"status":412,"detail":"no"}"#,
@@ -96,8 +96,8 @@ async fn a_failed_condition_tells_the_revision_there_is() {
 
 /// A proxy with a limit on bodies left it open whether the write had been applied.
 #[tokio::test]
-async fn a_body_that_something_before_the_server_refuses_is_said_so() {
-    let error = put_error(answer(
+async fn body_rejected_by_a_proxy_is_reported_as_such() {
+    let error = put_error(response(
         "413 Request Entity Too Large",
         &["Content-Type: text/html"],
         "<h1>nginx</h1>",
@@ -111,40 +111,40 @@ async fn a_body_that_something_before_the_server_refuses_is_said_so() {
 }
 
 #[tokio::test]
-async fn with_an_idempotency_key_a_write_is_sent_until_it_is_answered() {
-    let stored = answer(
+async fn write_with_idempotency_key_is_retried_until_it_succeeds() {
+    let stored = response(
         "201 Created",
         &["KV-Key: k", "Idempotency-Replayed: true", "Content-Type: application/json"],
         ENTRY,
     );
     let (url, served) = serve(vec![
         problem(503, r#","outcome":"not_applied""#),
-        Step::Close,
+        ScriptStep::Close,
         problem(504, ""),
         stored,
     ])
     .await;
     let client = Client::new(&url, Some("secret")).expect("an address");
     let idempotency = Some(IdempotencyKey::new("once").expect("a key"));
-    let answer = client
+    let result = client
         .put(&key(), Bytes::from("v"), &PutOptions { idempotency, ..PutOptions::default() })
         .await
         .expect("stored at last");
-    assert!(answer.replayed && answer.created, "{answer:?}");
-    let heads = served.await.expect("served");
-    assert_eq!(heads.len(), 4);
-    for head in heads {
-        assert!(head.contains("idempotency-key: once"), "an attempt without its key: {head}");
+    assert!(result.replayed && result.created, "{result:?}");
+    let requests = served.await.expect("served");
+    assert_eq!(requests.len(), 4);
+    for request in requests {
+        assert!(request.contains("idempotency-key: once"), "an attempt without its key: {request}");
         assert!(
-            head.contains("authorization: bearer secret"),
-            "an attempt without the token: {head}"
+            request.contains("authorization: bearer secret"),
+            "an attempt without the token: {request}"
         );
     }
 }
 
 #[tokio::test]
 async fn attempts_are_bounded() {
-    let (url, served) = serve(vec![Step::Close; 5]).await;
+    let (url, served) = serve(vec![ScriptStep::Close; 5]).await;
     let client = Client::new(&url, None).expect("an address");
     let idempotency = Some(IdempotencyKey::new("once").expect("a key"));
     let error = client
@@ -156,8 +156,8 @@ async fn attempts_are_bounded() {
 }
 
 #[tokio::test]
-async fn an_interrupted_attempt_is_not_forgotten_when_the_last_one_was_not_applied() {
-    let mut steps = vec![Step::Close];
+async fn interrupted_attempt_keeps_the_outcome_unknown() {
+    let mut steps = vec![ScriptStep::Close];
     steps.extend(vec![problem(503, r#","outcome":"not_applied""#); 4]);
     let (url, served) = serve(steps).await;
     let client = Client::new(&url, None).expect("an address").with_retries(Retries::AtMost(4));
@@ -175,21 +175,21 @@ async fn an_interrupted_attempt_is_not_forgotten_when_the_last_one_was_not_appli
 }
 
 #[tokio::test]
-async fn only_a_404_about_the_key_means_absent() {
-    let absent = answer(
+async fn only_key_not_found_problem_means_a_missing_key() {
+    let not_found = response(
         "404 X",
         &["Content-Type: application/problem+json"],
         r#"{"type":"urn:kvstore:problem:key-not-found","status":404,"detail":"no such key"}"#,
     );
     let cases = [
-        (absent, true),
+        (not_found, true),
         (problem(404, ""), false),
-        (answer("404 Not Found", &["Content-Type: text/html"], "<h1>"), false),
+        (response("404 Not Found", &["Content-Type: text/html"], "<h1>"), false),
     ];
-    for (number, (step, is_absent)) in cases.into_iter().enumerate() {
+    for (number, (step, is_not_found)) in cases.into_iter().enumerate() {
         let (url, served) = serve(vec![step]).await;
         let got = Client::new(&url, None).expect("an address").get(&key()).await;
-        assert_eq!(matches!(got, Ok(None)), is_absent, "case {number}: {got:?}");
+        assert_eq!(matches!(got, Ok(None)), is_not_found, "case {number}: {got:?}");
         served.await.expect("served");
     }
 }

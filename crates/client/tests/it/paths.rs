@@ -3,10 +3,10 @@
 use kvstore_client::{BatchItem, Client, PageQuery};
 use kvstore_types::{Condition, Key, Revision};
 
-use crate::scripted::{answer, serve};
+use crate::scripted::{response, serve};
 
-fn page(more: &str) -> crate::scripted::Step {
-    answer(
+fn page(more: &str) -> crate::scripted::ScriptStep {
+    response(
         "200 OK",
         &["Content-Type: application/json"],
         &format!(r#"{{"count":0,"results":[],{more}}}"#),
@@ -14,7 +14,7 @@ fn page(more: &str) -> crate::scripted::Step {
 }
 
 #[tokio::test]
-async fn pages_go_on_after_an_empty_one_and_end_where_the_server_says() {
+async fn pagination_continues_after_an_empty_page() {
     let (url, served) =
         serve(vec![page(r#""has_more":true,"next_cursor":"a/&b""#), page(r#""has_more":false"#)])
             .await;
@@ -27,21 +27,21 @@ async fn pages_go_on_after_an_empty_one_and_end_where_the_server_says() {
     assert_eq!(pages.next_page().await.expect("a page"), Some(vec![]));
     assert_eq!(pages.next_page().await.expect("a page"), Some(vec![]));
     assert_eq!(pages.next_page().await.expect("the end"), None);
-    let heads = served.await.expect("served");
+    let requests = served.await.expect("served");
     assert!(
-        heads[0].starts_with("get /kv-store/v1/kv/?prefix=a&reverse=true http"),
+        requests[0].starts_with("get /kv-store/v1/kv/?prefix=a&reverse=true http"),
         "{}",
-        heads[0]
+        requests[0]
     );
     assert!(
-        heads[1].starts_with("get /kv-store/v1/kv/?prefix=a&reverse=true&cursor=a%2f%26b http"),
+        requests[1].starts_with("get /kv-store/v1/kv/?prefix=a&reverse=true&cursor=a%2f%26b http"),
         "{}",
-        heads[1]
+        requests[1]
     );
 }
 
 #[tokio::test]
-async fn a_page_that_contradicts_itself_is_an_error() {
+async fn inconsistent_page_is_an_error() {
     for more in [r#""has_more":true"#, r#""has_more":false,"next_cursor":"a""#] {
         let (url, served) = serve(vec![page(more)]).await;
         let got = Client::new(&url, None)
@@ -55,8 +55,8 @@ async fn a_page_that_contradicts_itself_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_batch_with_conditions_goes_to_the_batch() {
-    let (url, served) = serve(vec![answer(
+async fn conditional_batch_is_sent_to_the_batch_endpoint() {
+    let (url, served) = serve(vec![response(
         "200 OK",
         &["Content-Type: application/json"],
         r#"{"count":1,"revision":3}"#,
@@ -68,13 +68,14 @@ async fn a_batch_with_conditions_goes_to_the_batch() {
         ttl: None,
         condition: Some(Condition::Revision(Revision(2))),
     };
-    let answer =
+    let result =
         Client::new(&url, None).expect("an address").batch(&[item], None).await.expect("stored");
-    assert_eq!((answer.count, answer.revision), (1, Some(Revision(3))));
-    let head = &served.await.expect("served")[0];
-    assert!(head.starts_with("post /kv-store/v1/kv/batch/ http"), "{head}");
+    assert_eq!((result.count, result.revision), (1, Some(Revision(3))));
+    let request = &served.await.expect("served")[0];
+    assert!(request.starts_with("post /kv-store/v1/kv/batch/ http"), "{request}");
     assert!(
-        head.contains("prefer: return=minimal") && head.contains("content-type: application/json"),
-        "{head}"
+        request.contains("prefer: return=minimal")
+            && request.contains("content-type: application/json"),
+        "{request}"
     );
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_client::{Backoff, Client, ClientError, PutOptions, Retries};
 use kvstore_types::Key;
 
-use crate::scripted::{Step, answer, problem, serve};
+use crate::scripted::{ScriptStep, problem, response, serve};
 
 const ENTRY: &str =
     r#"{"key":"k","value":"v","version":1,"revision":7,"created_at":"a","updated_at":"b"}"#;
@@ -16,8 +16,8 @@ fn key() -> Key {
     Key::new("k").expect("a key")
 }
 
-fn entry() -> Step {
-    answer("200 OK", &["KV-Key: k", "Content-Type: application/json"], ENTRY)
+fn entry() -> ScriptStep {
+    response("200 OK", &["KV-Key: k", "Content-Type: application/json"], ENTRY)
 }
 
 fn client(url: &str, retries: Retries) -> Client {
@@ -25,13 +25,13 @@ fn client(url: &str, retries: Retries) -> Client {
 }
 
 #[tokio::test]
-async fn a_read_is_repeated_more_than_five_times() {
+async fn read_is_retried_until_it_succeeds() {
     let steps = vec![
         problem(503, ""),
-        Step::Close,
+        ScriptStep::Close,
         problem(502, ""),
         problem(504, ""),
-        Step::Close,
+        ScriptStep::Close,
         entry(),
     ];
     let (url, _served) = serve(steps).await;
@@ -41,7 +41,7 @@ async fn a_read_is_repeated_more_than_five_times() {
 }
 
 #[tokio::test]
-async fn a_write_without_a_key_is_repeated_only_where_it_was_not_applied() {
+async fn write_without_idempotency_key_is_retried_only_if_not_applied() {
     let (url, served) =
         serve(vec![problem(429, ""), problem(503, NOT_APPLIED), problem(504, ""), entry()]).await;
     let error = client(&url, Retries::UntilTimeout)
@@ -53,8 +53,8 @@ async fn a_write_without_a_key_is_repeated_only_where_it_was_not_applied() {
 }
 
 #[tokio::test]
-async fn a_number_of_retries_holds_and_a_429_uses_up_none() {
-    let limited = answer("429 Too Many Requests", &["Content-Type: text/html"], "<h1>nginx</h1>");
+async fn retry_limit_is_enforced_and_does_not_count_429() {
+    let limited = response("429 Too Many Requests", &["Content-Type: text/html"], "<h1>nginx</h1>");
     for (retries, status) in
         [(Retries::AtMost(0), 429), (Retries::KeyedWrites, 429), (Retries::AtMost(1), 503)]
     {
@@ -76,20 +76,21 @@ async fn a_number_of_retries_holds_and_a_429_uses_up_none() {
 }
 
 #[tokio::test]
-async fn no_attempt_comes_before_retry_after_and_one_beyond_the_time_out_ends_the_call() {
+async fn retry_after_is_honored_unless_it_exceeds_the_timeout() {
     let dates =
         ["Date: Sun, 22 Nov 2026 21:00:00 GMT", "Retry-After: Sun, 22 Nov 2026 22:00:00 GMT"];
     let (url, _served) =
-        serve(vec![answer("429 X", &["Retry-After: 1"], ""), answer("503 X", &dates, "")]).await;
-    let began = Instant::now();
+        serve(vec![response("429 X", &["Retry-After: 1"], ""), response("503 X", &dates, "")])
+            .await;
+    let started = Instant::now();
     let error =
         client(&url, Retries::UntilTimeout).get(&key()).await.expect_err("an hour is too long");
-    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+    assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(error.retry_after(), Some(Duration::from_secs(3_600)));
 }
 
 #[test]
-fn pauses_grow_differ_and_are_never_none() {
+fn backoff_grows_has_jitter_and_is_never_zero() {
     let error = ClientError::Connect { url: String::new(), reason: String::new() };
     let mut backoff = Backoff::default();
     let pauses: Vec<_> = (0..100).map(|_| backoff.after(&error).as_millis()).collect();

@@ -8,45 +8,45 @@ use tokio::{
 
 /// One answer, or none.
 #[derive(Clone)]
-pub(crate) enum Step {
+pub(crate) enum ScriptStep {
     /// Status line and headers as text, and a body.
-    Answer { head: String, body: String },
+    Respond { head: String, body: String },
     /// Read the request, and close.
     Close,
 }
 
-pub(crate) fn answer(status: &str, headers: &[&str], body: &str) -> Step {
+pub(crate) fn response(status: &str, headers: &[&str], body: &str) -> ScriptStep {
     let mut head =
         format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n", body.len());
     for header in headers {
         head.push_str(header);
         head.push_str("\r\n");
     }
-    Step::Answer { head: head + "\r\n", body: body.into() }
+    ScriptStep::Respond { head: head + "\r\n", body: body.into() }
 }
 
-pub(crate) fn problem(status: u16, more: &str) -> Step {
+pub(crate) fn problem(status: u16, more: &str) -> ScriptStep {
     let body = format!(
         r#"{{"type":"about:blank","title":"t","status":{status},"detail":"said so"{more}}}"#
     );
-    answer(&format!("{status} X"), &["Content-Type: application/problem+json"], &body)
+    response(&format!("{status} X"), &["Content-Type: application/problem+json"], &body)
 }
 
 /// Serves each step to a connection of its own; the heads of the requests come out at the end.
-pub(crate) async fn serve(steps: Vec<Step>) -> (String, JoinHandle<Vec<String>>) {
+pub(crate) async fn serve(steps: Vec<ScriptStep>) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     let served = tokio::spawn(async move {
-        let mut heads = Vec::new();
+        let mut requests = Vec::new();
         for step in steps {
             let (mut stream, _) = listener.accept().await.expect("a connection");
-            heads.push(read_request(&mut stream).await);
-            if let Step::Answer { head, body } = step {
+            requests.push(read_request(&mut stream).await);
+            if let ScriptStep::Respond { head, body } = step {
                 stream.write_all(head.as_bytes()).await.expect("the head is sent");
                 stream.write_all(body.as_bytes()).await.expect("the body is sent");
             }
         }
-        heads
+        requests
     });
     (url, served)
 }

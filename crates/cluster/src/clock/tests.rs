@@ -8,8 +8,8 @@ const SECOND: i64 = 1_000_000;
 const NOW: i64 = 1_000_000 * SECOND;
 
 /// System clocks that are ahead of the cluster clock by these numbers of seconds.
-fn readings(offsets: &[i64]) -> Readings {
-    Readings {
+fn readings(offsets: &[i64]) -> ClockReadings {
+    ClockReadings {
         voters: offsets
             .iter()
             .map(|offset| (NOW + offset * SECOND, NOW + offset * SECOND))
@@ -21,7 +21,7 @@ fn readings(offsets: &[i64]) -> Readings {
 }
 
 /// The correction in milliseconds, one second after the previous one.
-fn correction(readings: &Readings) -> Option<i64> {
+fn correction(readings: &ClockReadings) -> Option<i64> {
     readings.corrected(NOW, Some(Duration::from_secs(1))).map(|time| (time - NOW) / 1_000)
 }
 
@@ -45,21 +45,21 @@ fn only_a_majority_moves_the_clock() {
 #[test]
 fn a_delayed_response_does_not_slow_the_clock() {
     assert_eq!(
-        correction(&Readings { voters: vec![(NOW - SECOND, NOW); 3], ..readings(&[]) }),
+        correction(&ClockReadings { voters: vec![(NOW - SECOND, NOW); 3], ..readings(&[]) }),
         Some(0)
     );
 }
 
 #[test]
-fn the_clock_starts_from_a_majority_or_the_leader_but_never_before_the_last_entry() {
+fn clock_starts_from_majority_or_leader_but_not_before_last_entry() {
     assert_eq!(readings(&[600]).corrected(NOW, None), None);
     assert_eq!(readings(&[600, -7]).corrected(NOW, None), Some(NOW - 7 * SECOND));
     assert_eq!(
-        Readings { leader: Some(NOW - 1), ..readings(&[600]) }.corrected(NOW, None),
+        ClockReadings { leader: Some(NOW - 1), ..readings(&[600]) }.corrected(NOW, None),
         Some(NOW - 1)
     );
     assert_eq!(
-        Readings { stamp: NOW + 1, ..readings(&[-600, -600, -600]) }.corrected(NOW, None),
+        ClockReadings { stamp: NOW + 1, ..readings(&[-600, -600, -600]) }.corrected(NOW, None),
         Some(NOW + 1)
     );
 }

@@ -8,13 +8,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::introduction::Introduction;
+use super::node_status::NodeStatus;
 
 /// A member's last answer.
 pub(crate) struct Contact {
     pub(crate) at: Instant,
     pub(crate) round_trip: Duration,
-    pub(crate) node: Introduction,
+    pub(crate) node: NodeStatus,
 }
 
 #[derive(Default)]
@@ -23,19 +23,19 @@ pub(crate) struct Contacts {
     /// The answers of the last round.
     round: Mutex<Vec<Arc<Contact>>>,
     /// The most entries that a member had applied, in the round before the last and in the last.
-    furthest: Mutex<Option<[u64; 2]>>,
+    max_applied: Mutex<Option<[u64; 2]>>,
 }
 
 impl Contacts {
-    pub(crate) fn note(&self, contact: &Arc<Contact>) {
+    pub(crate) fn record(&self, contact: &Arc<Contact>) {
         self.last.lock().insert(contact.node.id, Arc::clone(contact));
     }
 
     /// Notes the answers of a round, and the most entries that a member has applied.
-    pub(crate) fn end_round(&self, answers: Vec<Arc<Contact>>, furthest: u64) {
-        *self.round.lock() = answers;
-        let mut rounds = self.furthest.lock();
-        *rounds = Some([rounds.map_or(furthest, |[_, last]| last), furthest]);
+    pub(crate) fn end_round(&self, replies: Vec<Arc<Contact>>, max_applied: u64) {
+        *self.round.lock() = replies;
+        let mut rounds = self.max_applied.lock();
+        *rounds = Some([rounds.map_or(max_applied, |[_, last]| last), max_applied]);
     }
 
     pub(crate) fn last(&self, id: u64) -> Option<Arc<Contact>> {
@@ -48,6 +48,6 @@ impl Contacts {
 
     /// How far a node is behind what was applied a round ago. Entries in flight do not count, so a sound node has 0 under load too.
     pub(crate) fn lag(&self, applied: u64) -> Option<u64> {
-        self.furthest.lock().map(|[earlier, _]| earlier.saturating_sub(applied))
+        self.max_applied.lock().map(|[earlier, _]| earlier.saturating_sub(applied))
     }
 }

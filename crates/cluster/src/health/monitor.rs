@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{member::Member, raft::timing::POLL_INTERVAL};
 
-const UPKEEP_EVERY: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<E: Replica> Member<E> {
     /// Runs a background task until the node stops.
@@ -24,42 +24,42 @@ impl<E: Replica> Member<E> {
     pub(crate) async fn watch_members(self: Arc<Self>) {
         // Raft has published its membership once it answers.
         let _ = self.raft.is_initialized().await;
-        let mut labelled = BTreeSet::new();
+        let mut labeled_urls = BTreeSet::new();
         loop {
-            if let Some(index) = self.state.misplaced() {
+            if let Some(index) = self.state.diverged_at() {
                 self.exclusion.raise_alarm(&format!(
                     "entry {index} of the log was decided on another state than it has"
                 ));
             }
             self.poll_round().await;
             gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
-            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labelled);
+            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labeled_urls);
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(crate) async fn upkeep(self: Arc<Self>) {
+    pub(crate) async fn run_maintenance(self: Arc<Self>) {
         loop {
             let member = Arc::clone(&self);
-            let looked = tokio::task::spawn_blocking(move || {
+            let result = tokio::task::spawn_blocking(move || {
                 kvstore_storage::metrics::publish(member.engine.stats());
                 member.log_ends.save();
-                member.engine.look_after_disk()
+                member.engine.maintain_disk()
             });
-            match looked.await {
+            match result.await {
                 Ok(Err(error)) if self.engine.is_stuck() => self.state.fail(error.to_string()),
                 Ok(Err(error)) => tracing::warn!(%error, "the disk of this node takes no writes"),
                 _ => {}
             }
-            self.bound_log().await;
+            self.enforce_log_retention().await;
             self.finish_change().await;
             if let (Ok(Err(fatal)), false) = (
-                timeout(UPKEEP_EVERY, self.raft.is_initialized()).await,
+                timeout(MAINTENANCE_INTERVAL, self.raft.is_initialized()).await,
                 self.stopping.is_cancelled(),
             ) {
                 self.state.fail(fatal.to_string());
             }
-            sleep(UPKEEP_EVERY).await;
+            sleep(MAINTENANCE_INTERVAL).await;
         }
     }
 }
@@ -111,23 +111,25 @@ pub(crate) fn describe_metrics() {
 }
 
 /// `labelled` has the URLs of the last call. A series can't be removed, so those of a former member become NaN, which fires no alert.
-fn publish(cluster: &ClusterStatus, sync_delay: Duration, labelled: &mut BTreeSet<String>) {
-    let (leader, own) =
-        (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own| own.id));
+fn publish(cluster: &ClusterStatus, sync_delay: Duration, labeled_urls: &mut BTreeSet<String>) {
+    let (leader, own_id) =
+        (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own_id| own_id.id));
     gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
-    gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own));
+    gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own_id));
     gauge!("kvstore_cluster_term").set(cluster.term as f64);
     gauge!("kvstore_cluster_voters")
         .set(cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() as f64);
-    gauge!("kvstore_cluster_nodes_to_spare").set(cluster.nodes_to_spare() as f64);
+    gauge!("kvstore_cluster_nodes_to_spare").set(cluster.failure_tolerance() as f64);
     gauge!("kvstore_cluster_sync_delay_seconds").set(sync_delay);
     let set = |url: &str, lag: f64, reachable: f64| {
         gauge!("kvstore_cluster_lag_entries", "node" => url.to_owned()).set(lag);
         gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
     };
-    let before =
-        std::mem::replace(labelled, cluster.nodes.iter().map(|node| node.url.clone()).collect());
-    before.difference(labelled).for_each(|url| set(url, f64::NAN, f64::NAN));
+    let previous_urls = std::mem::replace(
+        labeled_urls,
+        cluster.nodes.iter().map(|node| node.url.clone()).collect(),
+    );
+    previous_urls.difference(labeled_urls).for_each(|url| set(url, f64::NAN, f64::NAN));
     for node in &cluster.nodes {
         set(
             &node.url,

@@ -4,21 +4,21 @@ use std::{sync::Arc, time::Instant};
 
 use futures_util::future::join_all;
 use kvstore_embedded::replication::Replica;
-use kvstore_storage::{Shortage, StoreState};
+use kvstore_storage::{DiskShortage, StoreState};
 use kvstore_types::Timestamp;
 use tokio::time::{sleep, timeout};
 
-use super::{contacts::Contact, introduction::Eligibility};
+use super::{contacts::Contact, node_status::Eligibility};
 use crate::{
-    clock::{Readings, micros},
+    clock::{ClockReadings, micros},
     member::Member,
-    membership::exclusion::Cause,
+    membership::exclusion::ExclusionCause,
     raft::timing::{POLL_INTERVAL, POLL_TIMEOUT},
 };
 
 impl<E: Replica> Member<E> {
     /// The id and URL of each other member.
-    fn others(&self) -> Vec<(u64, String)> {
+    fn other_members(&self) -> Vec<(u64, String)> {
         self.membership()
             .nodes()
             .filter(|(id, _)| **id != self.id)
@@ -28,7 +28,7 @@ impl<E: Replica> Member<E> {
 
     /// Polls all other members now, and returns the responses that arrive in time.
     pub(crate) async fn poll_all(&self) -> Vec<Arc<Contact>> {
-        let responses = join_all(self.others().into_iter().map(async |(id, url)| {
+        let responses = join_all(self.other_members().into_iter().map(async |(id, url)| {
             let sent = Instant::now();
             let node = timeout(POLL_TIMEOUT, self.peers.poll(id, &url)).await.ok()?.ok()?;
             // An old copy of a member's directory has the member's id. Its alarm must not appear under the URL of the real member.
@@ -37,7 +37,7 @@ impl<E: Replica> Member<E> {
             }
             let contact =
                 Arc::new(Contact { at: Instant::now(), round_trip: sent.elapsed(), node });
-            self.contacts.note(&contact);
+            self.contacts.record(&contact);
             Some(contact)
         }));
         responses.await.into_iter().flatten().collect()
@@ -50,7 +50,7 @@ impl<E: Replica> Member<E> {
             .iter()
             .map(|contact| &contact.node)
             .filter(|node| node.cluster == cluster || cluster == 0);
-        self.note_log_ends(members.clone());
+        self.record_log_ends(members.clone());
         // Before an election, a node also adopts what the others know, so that its vote requests reveal a rolled-back voter.
         let reports = members
             .clone()
@@ -65,8 +65,8 @@ impl<E: Replica> Member<E> {
         self.contacts
             .end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
         self.correct_clock();
-        *self.quorum_shortage.lock() = self.shortage_among(&contacts);
-        self.exclusion.set(self.membership_problem(&contacts).await);
+        *self.quorum_shortage.lock() = self.quorum_disk_shortage(&contacts);
+        self.exclusion.set(self.detect_exclusion(&contacts).await);
     }
 
     /// Corrects the cluster clock with the last round of polls.
@@ -74,13 +74,13 @@ impl<E: Replica> Member<E> {
         let (contacts, voters) = (self.contacts.last_round(), self.voters());
         let current =
             |time: Timestamp, contact: &Contact| time.as_micros() + micros(contact.at.elapsed());
-        let others = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
-        let others =
-            others.map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
+        let other_members = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
+        let other_members = other_members
+            .map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
         let own = voters.contains(&self.id).then(|| (self.clock.machine.wall().as_micros(), 0));
         let members = contacts.iter().filter(|contact| contact.node.cluster == self.cluster());
-        let readings = Readings {
-            voters: others
+        let readings = ClockReadings {
+            voters: other_members
                 .chain(own)
                 .map(|(wall, uncertainty)| (wall, wall + uncertainty))
                 .collect(),
@@ -93,7 +93,7 @@ impl<E: Replica> Member<E> {
 
     /// Reports a shortage if every responding majority includes a node that is low on disk space. Further puts would fill that disk, and
     /// then not even deletes could commit.
-    fn shortage_among(&self, contacts: &[Arc<Contact>]) -> Option<Shortage> {
+    fn quorum_disk_shortage(&self, contacts: &[Arc<Contact>]) -> Option<DiskShortage> {
         let voters = self.voters();
         let responding =
             contacts.iter().map(|contact| &contact.node).filter(|node| voters.contains(&node.id));
@@ -105,14 +105,15 @@ impl<E: Replica> Member<E> {
             .count();
         let count = voters.len();
         (low > 0 && with_space <= count / 2).then(|| {
-            Shortage::Refused(format!("{low} of the cluster's {count} nodes are below their free-space floor; deletes are still taken"))
+            DiskShortage::WriteDenied(format!("{low} of the cluster's {count} nodes are below their free-space floor; deletes are still taken"))
         })
     }
 
     /// Detects that the cluster continues without this node, because it was removed or because the others started a new cluster.
-    async fn membership_problem(&self, contacts: &[Arc<Contact>]) -> Option<Cause> {
-        let (others, cluster, mut without_this_node) = (self.others(), self.cluster(), 0);
-        for (id, url) in &others {
+    async fn detect_exclusion(&self, contacts: &[Arc<Contact>]) -> Option<ExclusionCause> {
+        let (other_members, cluster, mut without_this_node) =
+            (self.other_members(), self.cluster(), 0);
+        for (id, url) in &other_members {
             let node = match contacts.iter().find(|contact| contact.node.id == *id) {
                 Some(contact) => contact.node.clone(),
                 None if self.peers.node_at(url).is_none_or(|found| found == *id) => continue,
@@ -122,23 +123,23 @@ impl<E: Replica> Member<E> {
                 },
             };
             if cluster != 0 && node.cluster != 0 && node.cluster != cluster {
-                return Some(Cause::AnotherCluster(url.clone()));
+                return Some(ExclusionCause::AnotherCluster(url.clone()));
             }
             without_this_node +=
                 usize::from(!node.members.is_empty() && !node.members.contains(&self.id));
         }
-        (without_this_node > others.len() / 2).then_some(Cause::Removed)
+        (without_this_node > other_members.len() / 2).then_some(ExclusionCause::Removed)
     }
 
     /// Checks that each member can be dialled, and opens links to those that can't dial this node.
-    pub(crate) async fn keep_links(self: Arc<Self>) {
+    pub(crate) async fn maintain_connections(self: Arc<Self>) {
         loop {
-            join_all(self.others().into_iter().map(async |(id, url)| {
+            join_all(self.other_members().into_iter().map(async |(id, url)| {
                 self.peers.locate(id, &url, &self.nodes).await;
                 if self.contacts.last(id).is_some_and(|last| {
                     last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())
                 }) {
-                    self.peers.offer_links(id, &url).await;
+                    self.peers.offer_connections(id, &url).await;
                 }
             }))
             .await;

@@ -9,28 +9,32 @@ use kvstore_embedded::{
 use kvstore_storage::{ClusterStatus, MemberRole, MemberStatus, Reason, StoreError, StoreState};
 use openraft::async_runtime::WatchReceiver as _;
 
-use super::introduction::{Eligibility, Introduction, PeerReport};
+use super::node_status::{Eligibility, NodeStatus, PeerReport};
 use crate::{member::Member, raft::leader::Leader};
 
 /// From this time for a sync on, health names the disk.
-const SYNC_SLOW: Duration = Duration::from_millis(300);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(300);
 
 impl<E: Replica> Member<E> {
     /// This node's own state, and its problems.
-    pub(crate) fn condition(&self) -> (StoreState, Option<String>) {
-        let (disk_state, _, disk_problem) = self.disk_condition();
-        let is_excluded = self.exclusion.refusal().is_some();
-        let outage = if is_excluded { None } else { self.awaited().or_else(|| self.outage()) };
+    pub(crate) fn health(&self) -> (StoreState, Option<String>) {
+        let (disk_state, _, disk_problem) = self.disk_health();
+        let is_excluded = self.exclusion.rejection_reason().is_some();
+        let read_outage = if is_excluded {
+            None
+        } else {
+            self.bootstrap_problem().or_else(|| self.read_outage())
+        };
         let has_failed = self.state.failure().borrow().is_some();
         let state = match disk_state {
-            StoreState::Damaged if has_failed => disk_state,
+            StoreState::Corrupt if has_failed => disk_state,
             _ if has_failed => return (StoreState::Failed, None),
             _ if self.stopping.is_cancelled() => return (StoreState::Stopping, None),
-            _ if is_excluded || outage.is_some() => StoreState::Unreachable,
+            _ if is_excluded || read_outage.is_some() => StoreState::Unreachable,
             _ => disk_state,
         };
         let problems = [
-            outage,
+            read_outage,
             self.exclusion.reason(),
             disk_problem,
             self.listener_problem().or_else(|| self.dial_problem()),
@@ -40,7 +44,7 @@ impl<E: Replica> Member<E> {
     }
 
     /// Why linearizable reads fail at this node, if they do.
-    fn outage(&self) -> Option<String> {
+    fn read_outage(&self) -> Option<String> {
         let round_trip = self
             .contacts
             .last_round()
@@ -50,7 +54,7 @@ impl<E: Replica> Member<E> {
             .unwrap_or_default();
         (!self.is_ready()).then(|| {
             match self.timing.problem(round_trip, self.log.raft_log.sync_delay()) {
-                _ if !self.members(None).has_majority() => {
+                _ if !self.cluster_view(None).has_majority() => {
                     "the cluster has no leader: a majority of its nodes must be there".to_owned()
                 }
                 Some(problem) => format!("this node has no stable leader: {problem}"),
@@ -62,15 +66,15 @@ impl<E: Replica> Member<E> {
     pub(crate) fn eligibility(&self) -> Eligibility {
         let contacts = self.contacts.last_round();
         let mut views = contacts.iter().filter_map(|contact| contact.node.peer(self.id)).peekable();
-        let is_unreachable = views.peek().is_some() && views.all(|own| own.dial_error.is_some())
+        let is_unreachable = views.peek().is_some() && views.all(|view| view.dial_error.is_some())
             || self.listener_problem().is_some();
-        match self.impediment() {
+        match self.unavailable_reason() {
             Some(Reason::ShuttingDown) => Eligibility::CannotWrite,
             Some(_) => Eligibility::Excluded,
             None if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") => {
                 Eligibility::Eligible
             }
-            None => self.disk_condition().1.max(if is_unreachable {
+            None => self.disk_health().1.max(if is_unreachable {
                 Eligibility::Impaired
             } else {
                 Eligibility::Eligible
@@ -78,26 +82,26 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    fn disk_condition(&self) -> (StoreState, Eligibility, Option<String>) {
+    fn disk_health(&self) -> (StoreState, Eligibility, Option<String>) {
         let (delay, full) = (self.log.raft_log.sync_delay(), |problem| {
             (StoreState::DiskFull, Eligibility::CannotWrite, Some(problem))
         });
-        let slow = (delay >= SYNC_SLOW).then(|| {
+        let slow = (delay >= SLOW_SYNC_THRESHOLD).then(|| {
             format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32())
         });
-        match (self.engine.room(), self.engine.refusal()) {
-            (WriteAvailability::Damaged, _) => {
+        match (self.engine.write_availability(), self.engine.last_write_shortage()) {
+            (WriteAvailability::Corrupt, _) => {
                 let advice = "is damaged or can't be read; look at the disk, and replace this node";
                 (
-                    StoreState::Damaged,
+                    StoreState::Corrupt,
                     Eligibility::CannotWrite,
-                    Some(format!("{} {advice}", self.engine.damage().unwrap_or_default())),
+                    Some(format!("{} {advice}", self.engine.corruption().unwrap_or_default())),
                 )
             }
             (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => {
                 full(shortage.to_string())
             }
-            _ if !self.log.has_room() => {
+            _ if !self.log.has_space() => {
                 full("the disk has no room for the cluster's log; make room".to_owned())
             }
             (WriteAvailability::Low(shortage), _) => {
@@ -123,26 +127,31 @@ impl<E: Replica> Member<E> {
     }
 
     /// What keeps the first formation of the cluster.
-    fn awaited(&self) -> Option<String> {
+    fn bootstrap_problem(&self) -> Option<String> {
         // Its number comes with the first entry.
-        let awaited = self.awaited.lock().clone().filter(|_| self.cluster() == 0)?;
-        Some(format!("waiting for the other nodes, to make a cluster with them: {awaited}"))
+        let bootstrap_problem =
+            self.bootstrap_blocker.lock().clone().filter(|_| self.cluster() == 0)?;
+        Some(format!(
+            "waiting for the other nodes, to make a cluster with them: {bootstrap_problem}"
+        ))
     }
 
     /// Why this node serves no client now, whichever node leads.
-    pub(crate) fn impediment(&self) -> Option<Reason> {
+    pub(crate) fn unavailable_reason(&self) -> Option<Reason> {
         if self.stopping.is_cancelled() {
             return Some(Reason::ShuttingDown);
         }
-        self.exclusion.refusal().or_else(|| self.state.misplaced().map(|_| Reason::NodeDiverged))
+        self.exclusion
+            .rejection_reason()
+            .or_else(|| self.state.diverged_at().map(|_| Reason::NodeDiverged))
     }
 
     /// The refusal of a request that has waited in vain for the leader.
-    pub(crate) fn refusal(&self) -> StoreError {
+    pub(crate) fn leader_timeout_error(&self) -> StoreError {
         let leader = self.leader.borrow().clone();
         match leader {
             Leader::None => Reason::NoLeader.into(),
-            Leader::There { url, .. } if self.members(None).has_majority() => {
+            Leader::Remote { url, .. } if self.cluster_view(None).has_majority() => {
                 StoreError::from(Reason::LeaderUnreachable).at_node(&url)
             }
             _ => Reason::NoMajority.into(),
@@ -151,29 +160,30 @@ impl<E: Replica> Member<E> {
 
     /// The cluster as this node knows it.
     pub(crate) fn cluster_status(&self) -> ClusterStatus {
-        self.members(Some(self.condition()))
+        self.cluster_view(Some(self.health()))
     }
 
-    fn members(&self, mut own: Option<(StoreState, Option<String>)>) -> ClusterStatus {
-        let now = self.raft.server_metrics().borrow_watched().clone();
-        let voter_sets = now.membership_config.membership().get_joint_config().clone();
+    fn cluster_view(&self, mut own_health: Option<(StoreState, Option<String>)>) -> ClusterStatus {
+        let metrics = self.raft.server_metrics().borrow_watched().clone();
+        let voter_sets = metrics.membership_config.membership().get_joint_config().clone();
         // Raft's own view is out of date while it waits for a stalled disk.
-        let leader = now.current_leader.filter(|_| *self.leader.borrow() != Leader::None);
-        let nodes = now.membership_config.nodes().map(|(&id, node)| {
+        let leader = metrics.current_leader.filter(|_| *self.leader.borrow() != Leader::None);
+        let nodes = metrics.membership_config.nodes().map(|(&id, node)| {
             let role = match leader {
                 Some(leader) if leader == id => MemberRole::Leader,
                 _ if voter_sets.iter().any(|voters| voters.contains(&id)) => MemberRole::Follower,
                 _ => MemberRole::Learner,
             };
-            let mut member = MemberStatus::unanswered(id, node.addr.clone(), role);
+            let mut member = MemberStatus::not_contacted(id, node.addr.clone(), role);
             if id == self.id {
                 (member.last_contact, member.is_excluded) =
-                    (Some(Duration::ZERO), self.exclusion.refusal().is_some());
+                    (Some(Duration::ZERO), self.exclusion.rejection_reason().is_some());
                 member.lag = self.contacts.lag(self.engine.applied().number);
-                (member.state, member.problem) =
-                    own.take().map_or((None, None), |(state, problem)| (Some(state), problem));
+                (member.state, member.problem) = own_health
+                    .take()
+                    .map_or((None, None), |(state, problem)| (Some(state), problem));
             } else {
-                self.fill_in(&mut member);
+                self.fill_peer_status(&mut member);
             }
             member
         });
@@ -182,7 +192,7 @@ impl<E: Replica> Member<E> {
         ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets }
     }
 
-    fn fill_in(&self, member: &mut MemberStatus) {
+    fn fill_peer_status(&self, member: &mut MemberStatus) {
         let contact = self.contacts.last(member.id);
         member.last_contact = contact.as_ref().map(|contact| contact.at.elapsed());
         member.lag = contact.as_ref().and_then(|contact| self.contacts.lag(contact.node.applied));
@@ -205,22 +215,23 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    pub(crate) fn introduction(&self) -> Introduction {
-        let ClusterStatus { term, nodes, .. } = self.members(None);
+    pub(crate) fn node_status(&self) -> NodeStatus {
+        let ClusterStatus { term, nodes, .. } = self.cluster_view(None);
         let peers = nodes.into_iter().filter(|node| node.id != self.id).map(|node| PeerReport {
             is_reachable: node.is_reachable(),
             dial_error: self.peers.dial_error(node.id),
-            durable: self.log_ends.of(node.id),
+            durable: self.log_ends.get(node.id),
             id: node.id,
             url: node.url,
         });
-        let ((state, problem), (applied, position)) = (self.condition(), self.state.reached());
-        Introduction {
+        let ((state, problem), (applied, position)) =
+            (self.health(), self.state.applied_position());
+        NodeStatus {
             id: self.id,
             is_member: !self.log.raft_log.is_new(),
             applied,
             nodes: self.nodes.clone(),
-            time: self.own_writer().map(|writer| writer.time.clock()),
+            time: self.local_writer().map(|writer| writer.time.clock()),
             cluster: self.cluster(),
             members: self.membership().nodes().map(|(id, _)| *id).collect(),
             state,

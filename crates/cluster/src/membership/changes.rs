@@ -21,7 +21,7 @@ use openraft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    health::introduction::{Eligibility, Introduction},
+    health::node_status::{Eligibility, NodeStatus},
     member::Member,
     raft::{
         codec::{encoded, text},
@@ -29,7 +29,7 @@ use crate::{
         raft_types::Types,
         timing::{POLL_INTERVAL, POLL_TIMEOUT, RETRY_PAUSE},
     },
-    transport::{link::CallError, messages::CHANGE_MEMBERS, peers::Purpose},
+    transport::{messages::CHANGE_MEMBERS, peer_connection::CallError, peers::ConnectionPurpose},
 };
 
 /// How long a new node may take to be given the data.
@@ -39,7 +39,7 @@ fn encode_change(change: &MembershipChange) -> Bytes {
     let (tag, id, url) = match change {
         MembershipChange::Add { url, replaces } => (0, replaces.unwrap_or(0), Some(url)),
         MembershipChange::Remove { id } => (1, *id, None),
-        MembershipChange::Lead { id } => (2, *id, None),
+        MembershipChange::TransferLeadership { id } => (2, *id, None),
     };
     encoded(|out| {
         out.push(tag);
@@ -55,7 +55,7 @@ pub(crate) fn decode_change(mut body: &[u8]) -> Result<MembershipChange, DecodeE
             url: text(body.take_bytes()?)?.to_owned(),
         }),
         (1, id) => Ok(MembershipChange::Remove { id }),
-        (2, id) => Ok(MembershipChange::Lead { id }),
+        (2, id) => Ok(MembershipChange::TransferLeadership { id }),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -66,16 +66,16 @@ impl<E: Replica> Member<E> {
         let deadline = Instant::now() + self.timing.request();
         loop {
             let leader = self.leader.borrow().clone();
-            let done = match leader {
-                Leader::Here(_) => Some(self.change_members_here(change).await),
-                Leader::There { id, url, .. } => self.forward_change(id, &url, change).await,
+            let result = match leader {
+                Leader::Local(_) => Some(self.change_members_as_leader(change).await),
+                Leader::Remote { id, url, .. } => self.forward_change(id, &url, change).await,
                 Leader::None => None,
             };
-            if let Some(done) = done {
-                return done.map_err(StoreError::Members);
+            if let Some(result) = result {
+                return result.map_err(StoreError::Membership);
             }
             if Instant::now() >= deadline {
-                return Err(self.refusal());
+                return Err(self.leader_timeout_error());
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -90,7 +90,7 @@ impl<E: Replica> Member<E> {
     ) -> Option<Result<(), String>> {
         match self
             .peers
-            .call(id, url, Purpose::Snapshots, CHANGE_MEMBERS, encode_change(change))
+            .call(id, url, ConnectionPurpose::Snapshots, CHANGE_MEMBERS, encode_change(change))
             .await
         {
             Ok(_) => Some(Ok(())),
@@ -103,7 +103,7 @@ impl<E: Replica> Member<E> {
     }
 
     /// The same at the leader. The error says why not, for the operator.
-    pub(crate) async fn change_members_here(
+    pub(crate) async fn change_members_as_leader(
         &self,
         change: &MembershipChange,
     ) -> Result<(), String> {
@@ -121,7 +121,7 @@ impl<E: Replica> Member<E> {
         match change {
             MembershipChange::Add { url, replaces } => self.add(url, *replaces).await,
             MembershipChange::Remove { id } => self.remove(*id).await,
-            MembershipChange::Lead { id } => self.hand_over_to(*id).await,
+            MembershipChange::TransferLeadership { id } => self.transfer_leadership_to(*id).await,
         }
     }
 
@@ -145,7 +145,7 @@ impl<E: Replica> Member<E> {
             _ if is_voter(node.id) && !has_moved => {
                 return Err(format!("{url} is a part of this cluster already"));
             }
-            _ if node.is_member && !self.knows(node.id) => {
+            _ if node.is_member && !self.is_member(node.id) => {
                 return Err(format!(
                     "{url} has data of a cluster; give it an empty data directory"
                 ));
@@ -167,10 +167,10 @@ impl<E: Replica> Member<E> {
             ));
         }
         self.check_majorities(&[], None).await?;
-        self.teach(node.id, url).await?;
+        self.add_learner(node.id, url).await?;
         if replaces == Some(self.id) {
             return self
-                .leave_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces })
+                .delegate_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces })
                 .await;
         }
         self.change_voters(&[node.id], replaces).await
@@ -178,7 +178,7 @@ impl<E: Replica> Member<E> {
 
     async fn remove(&self, id: u64) -> Result<(), String> {
         let voters = self.voters();
-        if !self.knows(id) {
+        if !self.is_member(id) {
             Err(format!("there is no node {id:016x} in this cluster"))
         } else if !voters.contains(&id) {
             self.change(ChangeMembers::RemoveNodes([id].into())).await
@@ -186,23 +186,23 @@ impl<E: Replica> Member<E> {
             Err("it is the last node".into())
         } else if id == self.id {
             self.check_majorities(&[], Some(id)).await?;
-            self.leave_to_successor(&MembershipChange::Remove { id }).await
+            self.delegate_to_successor(&MembershipChange::Remove { id }).await
         } else {
             self.change_voters(&[], Some(id)).await
         }
     }
 
     /// Hands the lead over, and has the next leader make a change by which this node goes.
-    async fn leave_to_successor(&self, change: &MembershipChange) -> Result<(), String> {
-        self.hand_over().await;
+    async fn delegate_to_successor(&self, change: &MembershipChange) -> Result<(), String> {
+        self.transfer_leadership().await;
         let mut leader = self.leader.subscribe();
         let next = timeout(self.timing.request(), async {
             leader
-                .wait_for(|leader| matches!(leader, Leader::There { .. }))
+                .wait_for(|leader| matches!(leader, Leader::Remote { .. }))
                 .await
                 .map(|next| next.clone())
         });
-        let Ok(Ok(Leader::There { id, url, .. })) = next.await else {
+        let Ok(Ok(Leader::Remote { id, url, .. })) = next.await else {
             return Err("the node that is to go leads, and no other node took the lead; see `kvstore cluster status`".into());
         };
         self.forward_change(id, &url, change)
@@ -212,7 +212,7 @@ impl<E: Replica> Member<E> {
 
     /// Takes a node in without a voice, and waits until it keeps up. Raft's own wait is over while 5,000 entries are missing, which may be all that
     /// there are.
-    pub(crate) async fn teach(&self, id: u64, url: &str) -> Result<(), String> {
+    pub(crate) async fn add_learner(&self, id: u64, url: &str) -> Result<(), String> {
         // A learner that restarted with an empty directory has a new id, so its former id will never respond again.
         let (members, voters) = (self.membership(), self.voters());
         for (former, _) in members
@@ -221,17 +221,17 @@ impl<E: Replica> Member<E> {
         {
             self.change(ChangeMembers::RemoveNodes([*former].into())).await?;
         }
-        if !self.knows(id) {
+        if !self.is_member(id) {
             self.change(ChangeMembers::AddNodes([(id, BasicNode::new(url))].into())).await?;
         }
         let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
-            let (begun, end) =
+            let (started, end) =
                 (Instant::now(), self.raft.metrics().borrow_watched().last_log_index);
             // Where this node leads no more, or the other one was let go meanwhile, the next step is refused.
-            let has_learnt = |now: &RaftMetrics<Types>| {
-                let Some(matched) = &now.replication else { return true };
-                !self.knows(id)
+            let is_caught_up = |metrics: &RaftMetrics<Types>| {
+                let Some(matched) = &metrics.replication else { return true };
+                !self.is_member(id)
                     || matched
                         .get(&id)
                         .is_some_and(|matched| matched.map(|matched| matched.index) >= end)
@@ -239,7 +239,7 @@ impl<E: Replica> Member<E> {
             while self
                 .raft
                 .wait(Some(POLL_INTERVAL))
-                .metrics(has_learnt, "a new node has the data")
+                .metrics(is_caught_up, "a new node has the data")
                 .await
                 .is_err()
             {
@@ -253,7 +253,7 @@ impl<E: Replica> Member<E> {
                 }
                 sleep(RETRY_PAUSE).await;
             }
-            if begun.elapsed() <= self.timing.request() / 2 {
+            if started.elapsed() <= self.timing.request() / 2 {
                 return Ok(());
             }
         }
@@ -265,7 +265,7 @@ impl<E: Replica> Member<E> {
         added: &[u64],
         removed: Option<u64>,
     ) -> Result<(), String> {
-        let _turn = self.changing_voters.lock().await;
+        let _guard = self.changing_voters.lock().await;
         self.check_majorities(added, removed).await?;
         let add = ChangeMembers::AddVoterIds(added.iter().copied().collect());
         self.change(ChangeMembers::Batch(vec![
@@ -277,9 +277,9 @@ impl<E: Replica> Member<E> {
 
     /// Refuses a change unless a majority of the present voters responds, and a majority of the voters after the change.
     async fn check_majorities(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
-        let (members, answers) = (self.membership(), self.poll_all().await);
-        let present = members.membership().get_joint_config();
-        let next = present
+        let (members, replies) = (self.membership(), self.poll_all().await);
+        let current = members.membership().get_joint_config();
+        let next = current
             .last()
             .into_iter()
             .flatten()
@@ -289,25 +289,26 @@ impl<E: Replica> Member<E> {
             .collect();
         // A damaged node still acknowledges entries for a while, which may be enough to replace another one.
         let sets =
-            present.iter().map(|voters| (voters, Some(StoreState::Damaged))).chain([(&next, None)]);
+            current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain([(&next, None)]);
         for (voters, tolerated) in sets {
-            let is_able = |node: &Introduction| {
+            let is_writable = |node: &NodeStatus| {
                 node.eligibility < Eligibility::CannotWrite || Some(node.state) == tolerated
             };
             let can_write = |id: u64| {
                 id == self.id
-                    || answers.iter().any(|answer| answer.node.id == id && is_able(&answer.node))
+                    || replies.iter().any(|reply| reply.node.id == id && is_writable(&reply.node))
             };
             let name = |id: &u64| {
                 format!("{id:016x} ({})", members.get_node(id).map_or("unknown", |node| &node.addr))
             };
-            let absent: Vec<_> = voters.iter().filter(|id| !can_write(**id)).map(name).collect();
-            if absent.len() * 2 >= voters.len() {
+            let unavailable: Vec<_> =
+                voters.iter().filter(|id| !can_write(**id)).map(name).collect();
+            if unavailable.len() * 2 >= voters.len() {
                 return Err(format!(
                     "it needs {} of {} nodes, and these do not answer or can't write: {}. Bring them back, or replace or remove them first",
                     voters.len() / 2 + 1,
                     voters.len(),
-                    absent.join(", ")
+                    unavailable.join(", ")
                 ));
             }
         }
@@ -316,8 +317,8 @@ impl<E: Replica> Member<E> {
 
     /// Takes the second step of a change whose leader or caller went away after the first.
     pub(crate) async fn finish_change(&self) {
-        let Ok(_turn) = self.changing_voters.try_lock() else { return };
-        if self.own_writer().is_some()
+        let Ok(_guard) = self.changing_voters.try_lock() else { return };
+        if self.local_writer().is_some()
             && self.membership().membership().get_joint_config().len() > 1
         {
             let finished = timeout(
@@ -334,7 +335,7 @@ impl<E: Replica> Member<E> {
 
     /// Proposes a change of the membership, and waits for its commit. Where the change before is not committed yet, it is proposed again.
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), String> {
-        let deposed = "the leader changed or lost its majority meanwhile; see `kvstore cluster status`, and try again";
+        let leadership_lost = "the leader changed or lost its majority meanwhile; see `kvstore cluster status`, and try again";
         let committed = async {
             loop {
                 match self.raft.change_membership(change.clone(), false).await {
@@ -342,13 +343,15 @@ impl<E: Replica> Member<E> {
                         ChangeMembershipError::InProgress(_),
                     ))) => sleep(RETRY_PAUSE).await,
                     Err(error) if error.forward_to_leader().is_some() => {
-                        return Err(deposed.to_owned());
+                        return Err(leadership_lost.to_owned());
                     }
-                    done => return done.map(drop).map_err(|error| error.to_string()),
+                    result => return result.map(drop).map_err(|error| error.to_string()),
                 }
             }
         };
-        let late = "no majority confirmed it in time; it may still take effect once enough nodes are back. See `kvstore cluster status`";
-        timeout(self.timing.request() * 3, committed).await.unwrap_or_else(|_| Err(late.to_owned()))
+        let timed_out = "no majority confirmed it in time; it may still take effect once enough nodes are back. See `kvstore cluster status`";
+        timeout(self.timing.request() * 3, committed)
+            .await
+            .unwrap_or_else(|_| Err(timed_out.to_owned()))
     }
 }

@@ -19,14 +19,14 @@ use openraft::{
 };
 
 use crate::{
-    health::introduction::Introduction,
+    health::node_status::NodeStatus,
     member::Member,
     raft::{
         codec::{encoded, put_log_id, put_position, take_log_id, take_position},
         raft_types::{LogId, Types, Vote, entry_id},
         term_starts,
     },
-    transport::{messages::HOLDS_ENTRY, peers::Purpose},
+    transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
 };
 
 /// How many entries without a write, as elections make them, the search for the last write goes back.
@@ -36,7 +36,7 @@ impl<E: Replica> Member<E> {
     /// Raises the alarm if this node's log ends before an entry that it once had on disk.
     pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
         // Raft may truncate the log just before it installs a snapshot.
-        let Some(_guard) = self.intake.between_snapshots() else { return Ok(()) };
+        let Some(_guard) = self.receiver.try_block_snapshot_install() else { return Ok(()) };
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
         let Some(known) =
             known.filter(|known| end < Some(*known) && !mutant::is("takes-back-a-reverted-log"))
@@ -55,7 +55,7 @@ impl<E: Replica> Member<E> {
         let lacks_committed =
             end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
         let is_rolled_back =
-            lacks_committed || end < self.log_ends.of(request.vote.leader_id.voted_for);
+            lacks_committed || end < self.log_ends.get(request.vote.leader_id.voted_for);
         if is_rolled_back && !mutant::is("takes-back-a-reverted-log") {
             Err("the candidate lacks committed entries".into())
         } else {
@@ -92,7 +92,7 @@ impl<E: Replica> Member<E> {
                 self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
             let reply = self
                 .peers
-                .call(id, &url, Purpose::Control, HOLDS_ENTRY, body)
+                .call(id, &url, ConnectionPurpose::Control, HAS_ENTRY, body)
                 .await
                 .map_err(|error| error.to_string())?;
             // The two histories may use the same terms, so their last writes are compared too.
@@ -100,9 +100,10 @@ impl<E: Replica> Member<E> {
                 take_position(&mut rest)
                     .ok()
                     .zip(self.last_write(entry))
-                    .is_some_and(|(its, own)| its != own)
+                    .is_some_and(|(leaders, own)| leaders != own)
             };
-            if reply.split_first().is_some_and(|(holds, rest)| *holds == 0 || differs(rest)) {
+            if reply.split_first().is_some_and(|(has_entry, rest)| *has_entry == 0 || differs(rest))
+            {
                 let revision = self.engine.position().revision;
                 return Err(self.exclusion.raise_alarm(&format!(
                     "the leader lacks acknowledged writes that it has, up to revision {revision}"
@@ -114,7 +115,7 @@ impl<E: Replica> Member<E> {
     }
 
     /// The leader's side of [`Self::check_leader`]. The reply is empty if a later leader may have committed the entry.
-    pub(crate) async fn holds_entry(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
+    pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         // Nodes of message version 2 send no term.
         let asker_term = body.take_varint().unwrap_or(u64::MAX);
@@ -125,13 +126,13 @@ impl<E: Replica> Member<E> {
             .borrow()
             .filter(|vote| vote.committed && vote.leader_id.voted_for == self.id);
         let is_current = vote.is_some_and(|vote| vote.leader_id.term >= asker_term)
-            || self.confirm_lead().await.is_some();
+            || self.confirm_leadership().await.is_some();
         let (true, Ok(ids)) =
             (is_current, self.raft.with_raft_state(|state| state.log_ids.clone()).await)
         else {
             return Ok(Bytes::new());
         };
-        let holds = match ids.purged() {
+        let has_entry = match ids.purged() {
             // A purged entry whose term is forgotten counts as held.
             Some(purged) if purged.index > entry.index => {
                 let term = tokio::task::block_in_place(|| {
@@ -144,7 +145,7 @@ impl<E: Replica> Member<E> {
             _ => ids.get(entry.index) == Some(entry),
         };
         Ok(encoded(|out| {
-            out.push(holds.into());
+            out.push(has_entry.into());
             self.last_write(entry).into_iter().for_each(|position| put_position(out, position));
         }))
     }
@@ -157,7 +158,7 @@ impl<E: Replica> Member<E> {
     }
 
     /// Records the log ends that members report, and this node's own.
-    pub(crate) fn note_log_ends<'a>(&self, members: impl Iterator<Item = &'a Introduction>) {
+    pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
         members
             .map(|node| (node.id, node.durable))
             .chain([(self.id, self.durable())])
@@ -167,14 +168,14 @@ impl<E: Replica> Member<E> {
     /// The last entry of this node that it knows to be committed.
     fn committed(&self) -> Option<LogId> {
         entry_id(self.engine.applied())
-            .max(self.log_ends.of(self.id))
+            .max(self.log_ends.get(self.id))
             .filter(|_| !mutant::is("takes-back-a-reverted-log"))
     }
 
     /// The revision and the time of the last write up to an entry, if the log has both. The installation of a snapshot may have replaced the entry.
     fn last_write(&self, up_to: LogId) -> Option<Position> {
         let read = |index| {
-            tokio::task::block_in_place(|| self.log.raft_log.read_piece(index..index + 1))
+            tokio::task::block_in_place(|| self.log.raft_log.read_chunk(index..index + 1))
                 .ok()?
                 .pop()
         };

@@ -11,7 +11,7 @@ use kvstore_storage::Reason;
 use tokio::sync::watch;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Cause {
+pub(crate) enum ExclusionCause {
     #[error(
         "this node was removed from its cluster; to have it back, start it with an empty data directory, and run `kvstore cluster add` at another one"
     )]
@@ -25,7 +25,7 @@ pub(crate) enum Cause {
 }
 
 pub(crate) struct Exclusion {
-    cause: watch::Sender<Option<Cause>>,
+    cause: watch::Sender<Option<ExclusionCause>>,
     file: PathBuf,
     id: u64,
 }
@@ -37,29 +37,29 @@ impl Exclusion {
         let text = fs::read_to_string(&exclusion.file).unwrap_or_default();
         exclusion.set(
             text.strip_prefix(&format!("{id:016x}\n"))
-                .map(|reason| Cause::Diverged(reason.trim_end().to_owned())),
+                .map(|reason| ExclusionCause::Diverged(reason.trim_end().to_owned())),
         );
         exclusion
     }
 
     pub(crate) fn reason(&self) -> Option<String> {
-        self.cause.borrow().as_ref().map(Cause::to_string)
+        self.cause.borrow().as_ref().map(ExclusionCause::to_string)
     }
 
     /// The refusal for clients, where the node must not serve.
-    pub(crate) fn refusal(&self) -> Option<Reason> {
+    pub(crate) fn rejection_reason(&self) -> Option<Reason> {
         match *self.cause.borrow() {
-            Some(Cause::Removed) => Some(Reason::NodeRemoved),
-            Some(Cause::Diverged(_)) => Some(Reason::NodeDiverged),
-            Some(Cause::AnotherCluster(_)) | None => None,
+            Some(ExclusionCause::Removed) => Some(Reason::NodeRemoved),
+            Some(ExclusionCause::Diverged(_)) => Some(Reason::NodeDiverged),
+            Some(ExclusionCause::AnotherCluster(_)) | None => None,
         }
     }
 
     /// Waits until the node must not serve.
-    pub(crate) async fn refused(&self) -> Reason {
+    pub(crate) async fn wait_for_rejection(&self) -> Reason {
         let mut cause = self.cause.subscribe();
         loop {
-            if let Some(reason) = self.refusal() {
+            if let Some(reason) = self.rejection_reason() {
                 return reason;
             }
             // The sender is a field of `self`, so the channel stays open.
@@ -69,7 +69,7 @@ impl Exclusion {
 
     /// Whether the node must neither vote nor acknowledge entries.
     pub(crate) fn has_diverged(&self) -> bool {
-        self.refusal() == Some(Reason::NodeDiverged)
+        self.rejection_reason() == Some(Reason::NodeDiverged)
     }
 
     /// Raises the divergence alarm, and returns its text.
@@ -80,7 +80,7 @@ impl Exclusion {
              the other nodes, start it with an empty data directory and run `kvstore cluster replace {id:016x} URL`. To continue with the data of \
              a single node, run `kvstore cluster recover` there"
         );
-        if self.set(Some(Cause::Diverged(reason.clone())))
+        if self.set(Some(ExclusionCause::Diverged(reason.clone())))
             && let Err(error) = tokio::task::block_in_place(|| {
                 write_atomically(&self.file, &format!("{id:016x}\n{reason}\n"))
             })
@@ -91,12 +91,12 @@ impl Exclusion {
     }
 
     /// Replaces the cause unless the node has diverged, and returns whether it changed.
-    pub(crate) fn set(&self, cause: Option<Cause>) -> bool {
-        self.cause.send_if_modified(|known| {
-            let is_new = *known != cause && !matches!(known, Some(Cause::Diverged(_)));
+    pub(crate) fn set(&self, cause: Option<ExclusionCause>) -> bool {
+        self.cause.send_if_modified(|current| {
+            let is_new = *current != cause && !matches!(current, Some(ExclusionCause::Diverged(_)));
             if is_new {
                 cause.iter().for_each(|reason| tracing::error!(%reason, "this node is not in one cluster with the others"));
-                *known = cause;
+                *current = cause;
             }
             is_new
         })

@@ -39,7 +39,7 @@ impl LogEnds {
         }
     }
 
-    pub(crate) fn of(&self, id: u64) -> Option<LogId> {
+    pub(crate) fn get(&self, id: u64) -> Option<LogId> {
         self.ends.lock().get(&id).copied()
     }
 

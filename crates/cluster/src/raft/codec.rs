@@ -34,10 +34,10 @@ const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 /// What tells a cluster from others, by the nodes that it began with: their ids are random. The cursors of its change feed carry it.
-pub(crate) fn cluster_number(founders: impl Iterator<Item = u64>) -> u32 {
-    let mut founders: Vec<_> = founders.collect();
-    founders.sort_unstable();
-    founders.iter().fold(0, |number, id| crc32c::crc32c_append(number, &id.to_be_bytes()))
+pub(crate) fn cluster_number(initial_nodes: impl Iterator<Item = u64>) -> u32 {
+    let mut initial_nodes: Vec<_> = initial_nodes.collect();
+    initial_nodes.sort_unstable();
+    initial_nodes.iter().fold(0, |number, id| crc32c::crc32c_append(number, &id.to_be_bytes()))
 }
 
 /// The number of a cluster, as an engine keeps it.
@@ -88,7 +88,7 @@ pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<Vote>, DecodeError> 
 }
 
 /// Takes a vote that must be present.
-pub(crate) fn take_cast_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
+pub(crate) fn take_required_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
     take_vote(bytes)?.ok_or(DecodeError::OutOfRange)
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         EntryPayload::Normal(proposal) => {
             out.push(DATA);
             put_position(out, proposal.evaluated_on);
-            out.put_bytes(&proposal.heads);
+            out.put_bytes(&proposal.headers);
             out.put_varint(values(entry).map(|value| value.len() as u64).sum());
         }
         EntryPayload::Membership(membership) => {
@@ -165,7 +165,7 @@ pub(crate) struct EncodedEntry<'a> {
 
 pub(crate) enum EncodedPayload<'a> {
     Blank,
-    Data { evaluated_on: Position, heads: &'a [u8], values_len: u64 },
+    Data { evaluated_on: Position, headers: &'a [u8], values_len: u64 },
     Membership(Membership),
 }
 
@@ -177,7 +177,7 @@ impl<'a> EncodedEntry<'a> {
             BLANK => EncodedPayload::Blank,
             DATA => EncodedPayload::Data {
                 evaluated_on: take_position(bytes)?,
-                heads: bytes.take_bytes()?,
+                headers: bytes.take_bytes()?,
                 values_len: bytes.take_varint()?,
             },
             MEMBERSHIP => EncodedPayload::Membership(take_membership(bytes)?),
@@ -192,14 +192,14 @@ impl<'a> EncodedEntry<'a> {
 
     /// Decodes it. `values` holds those of all entries from this one on, and loses this one's.
     pub(crate) fn decode(self, values: &mut Bytes) -> Result<Entry, DecodeError> {
-        let own = take_values(values, self.values_len())?;
+        let own_values = take_values(values, self.values_len())?;
         let payload = match self.payload {
             EncodedPayload::Blank => EntryPayload::Blank,
-            EncodedPayload::Data { evaluated_on, heads, .. } => {
-                let record = Arc::new(CommitRecord::decode(heads, own)?);
+            EncodedPayload::Data { evaluated_on, headers, .. } => {
+                let record = Arc::new(CommitRecord::decode(headers, own_values)?);
                 EntryPayload::Normal(Proposal {
                     evaluated_on,
-                    heads: Bytes::copy_from_slice(heads),
+                    headers: Bytes::copy_from_slice(headers),
                     record,
                 })
             }

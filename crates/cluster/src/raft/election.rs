@@ -8,18 +8,19 @@ use kvstore_embedded::replication::Replica;
 use openraft::{Instant as _, TokioInstant};
 use tokio::time::sleep;
 
-use crate::{health::introduction::Eligibility, member::Member};
+use crate::{health::node_status::Eligibility, member::Member};
 
 impl<E: Replica> Member<E> {
     /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a learner.
     pub(crate) async fn run_election_timer(self: Arc<Self>) {
         let (timeout, mut jitter, mut last_attempt) = (self.timing.election, Duration::ZERO, None);
-        while let Ok((heard, had_leader)) = self
+        while let Ok((last_heard, had_leader)) = self
             .raft
             .with_raft_state(|raft| (raft.vote_last_modified(), raft.vote_ref().committed))
             .await
         {
-            let silence = heard.max(last_attempt).map_or(Duration::ZERO, |since| since.elapsed());
+            let silence =
+                last_heard.max(last_attempt).map_or(Duration::ZERO, |since| since.elapsed());
             if silence < timeout / 2 || jitter.is_zero() {
                 jitter =
                     timeout.mul_f64(f64::from(getrandom::u32().unwrap_or(1)) / f64::from(u32::MAX));
@@ -28,10 +29,10 @@ impl<E: Replica> Member<E> {
             // A candidate needs time for its syncs. An impaired node lets the others try first, but its log may be the only one that can win.
             let timeouts =
                 1 + u32::from(!had_leader) + 2 * u32::from(eligibility > Eligibility::Eligible);
-            let starts_alone =
+            let is_sole_voter_at_startup =
                 last_attempt.is_none() && self.membership().voter_ids().eq([self.id]);
             if eligibility < Eligibility::Excluded
-                && (starts_alone || silence > timeout * timeouts + jitter)
+                && (is_sole_voter_at_startup || silence > timeout * timeouts + jitter)
             {
                 last_attempt = Some(TokioInstant::now());
                 // If Raft has stopped, the next iteration ends the loop.

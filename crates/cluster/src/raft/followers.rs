@@ -1,6 +1,7 @@
-//! `Followers`: what a leader knows of the nodes that it sends its log to: from which entry each needs it.
+//! `Followers`: what a leader knows of the nodes that it sends its log to: from which entry each
+//! needs it.
 //!
-//! It keeps facts. How much log they may hold is decided in `log_bound.rs`.
+//! It keeps facts. How much log they may hold is decided in `log_retention.rs`.
 
 use std::{
     collections::BTreeMap,
@@ -17,16 +18,16 @@ use super::raft_types::{LogId, Types};
 
 /// How a node is brought up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Transfer {
+pub(crate) enum CatchUpMode {
     Entries,
     /// By a copy, and the entries after it until it has caught up.
-    Copy,
+    Snapshot,
 }
 
 /// A node's need of the log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Need {
-    pub(crate) transfer: Transfer,
+pub(crate) struct LogDemand {
+    pub(crate) mode: CatchUpMode,
     /// The index of the first entry that it lacks.
     pub(crate) from: u64,
     /// The time since it last took entries. Zero while a copy is under way, whose calls have time limits of their own.
@@ -36,66 +37,66 @@ pub(crate) struct Need {
 #[derive(Default)]
 pub(crate) struct Followers {
     /// By id: how it is brought up to date, the first entry that it lacks, and since when.
-    progress: Mutex<BTreeMap<u64, (Transfer, u64, Instant)>>,
+    progress: Mutex<BTreeMap<u64, (CatchUpMode, u64, Instant)>>,
     /// The first entries after the copies that are under way.
-    copies: Mutex<Vec<Weak<u64>>>,
+    snapshots: Mutex<Vec<Weak<u64>>>,
     /// The index before which no entry is sent any more.
-    kept_from: watch::Sender<u64>,
+    retained_from: watch::Sender<u64>,
 }
 
 /// A copy that is under way. The entries after it are needed until this is dropped.
-pub(crate) struct CopyUnderWay(Arc<u64>);
+pub(crate) struct SnapshotTransferGuard(Arc<u64>);
 
 impl Followers {
     /// Notes that a node has accepted an append request.
-    pub(crate) fn accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
+    pub(crate) fn record_accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
         let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else {
             return;
         };
         let is_behind = Some(last.log_id) < request.leader_commit;
-        let transfer = progress
+        let mode = progress
             .get(&id)
             .filter(|_| is_behind)
-            .map_or(Transfer::Entries, |(transfer, ..)| *transfer);
-        progress.insert(id, (transfer, last.log_id.index + 1, Instant::now()));
+            .map_or(CatchUpMode::Entries, |(mode, ..)| *mode);
+        progress.insert(id, (mode, last.log_id.index + 1, Instant::now()));
     }
 
     /// Notes that a node is sent a copy that ends with this entry, or a later one.
-    pub(crate) fn begin_copy(&self, last: Option<LogId>) -> CopyUnderWay {
-        let (from, mut copies) = (Arc::new(last.next_index()), self.copies.lock());
-        copies.retain(|copy| copy.strong_count() > 0);
-        copies.push(Arc::downgrade(&from));
-        CopyUnderWay(from)
+    pub(crate) fn begin_snapshot_transfer(&self, last: Option<LogId>) -> SnapshotTransferGuard {
+        let (from, mut snapshots) = (Arc::new(last.next_index()), self.snapshots.lock());
+        snapshots.retain(|snapshot| snapshot.strong_count() > 0);
+        snapshots.push(Arc::downgrade(&from));
+        SnapshotTransferGuard(from)
     }
 
     /// Notes that a node has installed its copy.
-    pub(crate) fn end_copy(&self, id: u64, copy: CopyUnderWay) {
-        self.progress.lock().insert(id, (Transfer::Copy, *copy.0, Instant::now()));
+    pub(crate) fn finish_snapshot_transfer(&self, id: u64, snapshot: SnapshotTransferGuard) {
+        self.progress.lock().insert(id, (CatchUpMode::Snapshot, *snapshot.0, Instant::now()));
     }
 
-    pub(crate) fn needs(&self) -> Vec<Need> {
-        let (copies, progress) = (self.copies.lock(), self.progress.lock());
-        let copies = copies
+    pub(crate) fn log_demands(&self) -> Vec<LogDemand> {
+        let (snapshots, progress) = (self.snapshots.lock(), self.progress.lock());
+        let snapshots = snapshots
             .iter()
             .filter_map(Weak::upgrade)
-            .map(|from| (Transfer::Copy, *from, Instant::now()));
-        let all = progress.values().copied().chain(copies);
-        all.map(|(transfer, from, since)| Need { transfer, from, idle: since.elapsed() }).collect()
+            .map(|from| (CatchUpMode::Snapshot, *from, Instant::now()));
+        let all = progress.values().copied().chain(snapshots);
+        all.map(|(mode, from, since)| LogDemand { mode, from, idle: since.elapsed() }).collect()
     }
 
     /// Ends the transfers that need entries before this index.
-    pub(crate) fn give_up_before(&self, index: u64) {
-        self.kept_from.send_if_modified(|kept_from| {
-            std::mem::replace(kept_from, index.max(*kept_from)) < index
+    pub(crate) fn discard_before(&self, index: u64) {
+        self.retained_from.send_if_modified(|retained_from| {
+            std::mem::replace(retained_from, index.max(*retained_from)) < index
         });
     }
 
     /// Waits until the entry after this one is given up.
-    pub(crate) async fn given_up(&self, previous: Option<LogId>) {
-        let is_given_up = |kept_from: &u64| {
-            previous.next_index() < *kept_from && !mutant::is("waits-for-a-full-follower")
+    pub(crate) async fn wait_until_discarded(&self, previous: Option<LogId>) {
+        let is_discarded = |retained_from: &u64| {
+            previous.next_index() < *retained_from && !mutant::is("waits-for-a-full-follower")
         };
         // The sender is a part of this, so it is never closed.
-        let _ = self.kept_from.subscribe().wait_for(is_given_up).await;
+        let _ = self.retained_from.subscribe().wait_for(is_discarded).await;
     }
 }

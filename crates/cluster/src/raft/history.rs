@@ -15,27 +15,27 @@ use super::{
 
 impl History for RaftLog {
     fn records(&self) -> Box<dyn HistoryReader + '_> {
-        Box::new(Entries { log: self, piece: VecDeque::new() })
+        Box::new(RaftHistoryReader { log: self, buffered: VecDeque::new() })
     }
 }
 
-struct Entries<'a> {
+struct RaftHistoryReader<'a> {
     log: &'a RaftLog,
     /// Entries that were read at once.
-    piece: VecDeque<Entry>,
+    buffered: VecDeque<Entry>,
 }
 
-impl Entries<'_> {
+impl RaftHistoryReader<'_> {
     /// An entry, unless the log does not have it. Earlier ones are forgotten.
     fn entry(&mut self, index: u64) -> io::Result<Option<&Entry>> {
-        while self.piece.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
-        if self.piece.front().is_none_or(|entry| entry.log_id.index != index) {
-            self.piece = match self.log.read_piece(index..u64::MAX) {
+        while self.buffered.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
+        if self.buffered.front().is_none_or(|entry| entry.log_id.index != index) {
+            self.buffered = match self.log.read_chunk(index..u64::MAX) {
                 Err(error) if is_purged(&error) => VecDeque::new(),
                 read => read?.into(),
             };
         }
-        Ok(self.piece.front().filter(|entry| entry.log_id.index == index))
+        Ok(self.buffered.front().filter(|entry| entry.log_id.index == index))
     }
 
     /// The term of the entry before this one, which may be the last one that was purged.
@@ -46,7 +46,7 @@ impl Entries<'_> {
     }
 }
 
-impl HistoryReader for Entries<'_> {
+impl HistoryReader for RaftHistoryReader<'_> {
     fn record_after(
         &mut self,
         from: &FeedCursor,
@@ -54,16 +54,16 @@ impl HistoryReader for Entries<'_> {
     ) -> io::Result<Option<(Record, LogOffset)>> {
         // Records are counted from 1, and entries from 0.
         let index = from.record;
-        let Some(predecessor_run) = self.term_before(index)? else { return Ok(None) };
+        let Some(predecessor_incarnation) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };
         let proposal =
             if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
-        let no_changes = || encoded(|heads| CommitRecord::default().encode_heads(heads));
+        let no_changes = || encoded(|headers| CommitRecord::default().encode_headers(headers));
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = Record {
             id: record_id(&entry.log_id),
-            predecessor_run,
-            heads: proposal.map_or_else(no_changes, |proposal| proposal.heads.clone()),
+            predecessor_run: predecessor_incarnation,
+            entry_headers: proposal.map_or_else(no_changes, |proposal| proposal.headers.clone()),
             values: Bytes::new(),
             values_len: values.clone().map(|value| value.len() as u64).sum(),
         };

@@ -1,9 +1,9 @@
 //! `Leader`: who leads the cluster.
 
-/// The leader, as far as a node knows. `Here` carries this node's term.
+/// The leader, as far as a node knows. `Local` carries this node's term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Leader {
     None,
-    Here(u64),
-    There { id: u64, url: String, term: u64 },
+    Local(u64),
+    Remote { id: u64, url: String, term: u64 },
 }

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_embedded::replication::{Replica, StoreTime, Writer, mutant};
+use kvstore_embedded::replication::{Replica, StoreClock, Writer, mutant};
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 
 use super::{leader::Leader, timing::RETRY_PAUSE};
@@ -13,17 +13,17 @@ use crate::member::Member;
 
 impl<E: Replica> Member<E> {
     /// Notes who leads, until the node stops.
-    pub(crate) async fn follow_leader(self: Arc<Self>) {
+    pub(crate) async fn track_leader(self: Arc<Self>) {
         let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
         loop {
-            let now = metrics.borrow_watched().clone();
-            let term = now.vote.leader_id.term;
+            let current = metrics.borrow_watched().clone();
+            let term = current.vote.leader_id.term;
             // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log has the new term before the sync.
-            let leader = match now.current_leader.filter(|_| self.log.raft_log.term() <= term) {
+            let leader = match current.current_leader.filter(|_| self.log.raft_log.term() <= term) {
                 Some(id) if id == self.id => {
-                    (now.state == ServerState::Leader).then_some(Leader::Here(term))
+                    (current.state == ServerState::Leader).then_some(Leader::Local(term))
                 }
-                Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There {
+                Some(id) => current.membership_config.get_node(&id).map(|node| Leader::Remote {
                     id,
                     url: node.addr.clone(),
                     term,
@@ -32,10 +32,10 @@ impl<E: Replica> Member<E> {
             };
             let leader = leader.unwrap_or(Leader::None);
             if *self.leader.borrow() != leader {
-                let node = now
+                let node = current
                     .current_leader
                     .filter(|_| leader != Leader::None)
-                    .and_then(|id| now.membership_config.get_node(&id));
+                    .and_then(|id| current.membership_config.get_node(&id));
                 tracing::info!(
                     leader = node.map_or("none", |node| &node.addr),
                     term,
@@ -53,14 +53,14 @@ impl<E: Replica> Member<E> {
     }
 
     /// Orders the cluster's writes for as long as this node leads, each time that it does.
-    pub(crate) async fn lead(self: Arc<Self>, reclaim_every: Option<Duration>) {
+    pub(crate) async fn run_writer_while_leader(self: Arc<Self>, reclaim_every: Option<Duration>) {
         let mut leader = self.leader.subscribe();
         loop {
             let term = tokio::select! {
                 biased;
                 () = self.stopping.cancelled() => return,
-                leads = leader.wait_for(|leader| matches!(leader, Leader::Here(_))) => match leads.as_deref() {
-                    Ok(Leader::Here(term)) => *term,
+                became_leader = leader.wait_for(|leader| matches!(leader, Leader::Local(_))) => match became_leader.as_deref() {
+                    Ok(Leader::Local(term)) => *term,
                     _ => return,
                 },
             };
@@ -70,16 +70,16 @@ impl<E: Replica> Member<E> {
             let is_caught_up = async {
                 self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term)
             };
-            let may_lead = self.impediment().is_none() && self.clock.now().is_some();
+            let may_lead = self.unavailable_reason().is_none() && self.clock.now().is_some();
             if !may_lead || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await) {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            self.log.lead(term);
+            self.log.set_leader_term(term);
             self.correct_clock();
             let (engine, time) = (
                 Arc::clone(&self.engine),
-                StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp),
+                StoreClock::new(Arc::clone(&self.clock.machine), self.engine.position().stamp),
             );
             let started = tokio::task::spawn_blocking(move || {
                 Writer::start(&engine, time, None, reclaim_every)
@@ -92,25 +92,25 @@ impl<E: Replica> Member<E> {
             let writer = Arc::new(writer);
             self.writer.send_replace(Some(Arc::clone(&writer)));
             tokio::select! {
-                _ = leader.wait_for(|leader| *leader != Leader::Here(term)) => {}
+                _ = leader.wait_for(|leader| *leader != Leader::Local(term)) => {}
                 _ = writer.committer.failed() => {}
-                _ = self.exclusion.refused() => {}
+                _ = self.exclusion.wait_for_rejection() => {}
                 () = self.stopping.cancelled() => {}
             }
             self.writer.send_replace(None);
             // This waits for the outcome of its last proposal, so the next writer never overlaps with it.
-            end(writer).await;
+            stop_writer(writer).await;
         }
     }
 }
 
 /// Waits until no request uses the writer, and then joins its threads off the async workers.
-async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
+async fn stop_writer<E: Replica>(mut writer: Arc<Writer<E>>) {
     writer.committer.close();
     loop {
         match Arc::try_unwrap(writer) {
             Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),
-            Err(held) => writer = held,
+            Err(shared) => writer = shared,
         }
         tokio::time::sleep(RETRY_PAUSE / 10).await;
     }

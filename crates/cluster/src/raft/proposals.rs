@@ -8,24 +8,24 @@ use tokio::sync::oneshot;
 
 /// What became of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ProposalOutcome {
     Applied,
     /// It never will be.
-    Never,
+    Discarded,
     /// This node cannot find out.
     Unknown,
 }
 
 /// The proposal that this node waits for. There is one at a time, so its term identifies it.
 #[derive(Default)]
-pub(crate) struct Proposals(Mutex<Option<(u64, oneshot::Sender<Fate>)>>);
+pub(crate) struct Proposals(Mutex<Option<(u64, oneshot::Sender<ProposalOutcome>)>>);
 
 impl Proposals {
     /// To be called before it is proposed.
-    pub(crate) fn expect(&self, term: u64) -> oneshot::Receiver<Fate> {
-        let (tell, fate) = oneshot::channel();
-        *self.0.lock() = Some((term, tell));
-        fate
+    pub(crate) fn register(&self, term: u64) -> oneshot::Receiver<ProposalOutcome> {
+        let (sender, receiver) = oneshot::channel();
+        *self.0.lock() = Some((term, sender));
+        receiver
     }
 
     /// Whether this node waits for one.
@@ -34,23 +34,23 @@ impl Proposals {
     }
 
     /// An entry of this term comes next.
-    pub(crate) fn reached(&self, term: u64) {
-        self.tell(Fate::Never, |proposed| proposed < term);
+    pub(crate) fn reached_term(&self, term: u64) {
+        self.sender(ProposalOutcome::Discarded, |proposed| proposed < term);
     }
 
     pub(crate) fn applied(&self, term: u64) {
-        self.tell(Fate::Applied, |proposed| proposed == term);
+        self.sender(ProposalOutcome::Applied, |proposed| proposed == term);
     }
 
     /// This node will not apply the proposal, because it installed a snapshot or has diverged.
     pub(crate) fn abandon(&self) {
-        self.tell(Fate::Unknown, |_| true);
+        self.sender(ProposalOutcome::Unknown, |_| true);
     }
 
-    fn tell(&self, fate: Fate, of: impl FnOnce(u64) -> bool) {
-        if let Some((_, tell)) = self.0.lock().take_if(|(term, _)| of(*term)) {
+    fn sender(&self, outcome: ProposalOutcome, matches_term: impl FnOnce(u64) -> bool) {
+        if let Some((_, sender)) = self.0.lock().take_if(|(term, _)| matches_term(*term)) {
             // Who gave up waiting does not need it.
-            let _ = tell.send(fate);
+            let _ = sender.send(outcome);
         }
     }
 }

@@ -9,8 +9,8 @@ use std::sync::{
 
 use bytes::Bytes;
 use kvstore_embedded::{
-    ChangeFeed, ChangesKept,
-    replication::{After, CommitLog, CommitRecord, LogFigures, State},
+    ChangeFeed, ChangeRetention,
+    replication::{CommitLog, CommitRecord, LogStats, NewState, State},
 };
 use kvstore_storage::EngineError;
 use openraft::{errors::ClientWriteError, impls::ProgressResponder};
@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    proposals::{Fate, Proposals},
+    proposals::{ProposalOutcome, Proposals},
     raft_log::RaftLog,
     raft_types::{Proposal, committed_leader},
     state_machine::Raft,
@@ -54,7 +54,7 @@ impl QuorumLog {
     }
 
     /// What is committed from now on counts in this term alone.
-    pub(crate) fn lead(&self, term: u64) {
+    pub(crate) fn set_leader_term(&self, term: u64) {
         self.term.store(term, Ordering::Release);
     }
 
@@ -68,26 +68,26 @@ impl QuorumLog {
         raft: &Raft,
         term: u64,
         proposal: Proposal,
-    ) -> Result<Fate, EngineError> {
+    ) -> Result<ProposalOutcome, EngineError> {
         // The others commit without this node's disk, so nothing else slows it down where its sync stands still.
-        let has_room = tokio::select! {
+        let has_capacity = tokio::select! {
             biased;
-            has_room = self.raft_log.room_for_leader(term) => has_room,
+            has_capacity = self.raft_log.wait_for_capacity(term) => has_capacity,
             () = self.stop.cancelled() => false,
         };
-        if !has_room {
-            return Ok(Fate::Never);
+        if !has_capacity {
+            return Ok(ProposalOutcome::Discarded);
         }
-        let fate = self.proposals.expect(term);
-        let (responder, answer) = ProgressResponder::complete_only();
+        let outcome = self.proposals.register(term);
+        let (responder, response) = ProgressResponder::complete_only();
         let proposed =
             raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
         proposed.map_err(|error| EngineError::Write(format!("the cluster's log: {error}")))?;
         // These two alone say that it was not appended. Of any other error the state tells more.
-        let refused = async {
-            let answer = answer.await;
+        let rejected = async {
+            let response = response.await;
             if !matches!(
-                answer,
+                response,
                 Ok(Err(
                     ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)
                 ))
@@ -97,16 +97,16 @@ impl QuorumLog {
         };
         tokio::select! {
             biased;
-            fate = fate => Ok(fate.unwrap_or(Fate::Unknown)),
-            () = refused => Ok(Fate::Never),
-            () = self.stop.cancelled() => Ok(Fate::Unknown),
+            outcome = outcome => Ok(outcome.unwrap_or(ProposalOutcome::Unknown)),
+            () = rejected => Ok(ProposalOutcome::Discarded),
+            () = self.stop.cancelled() => Ok(ProposalOutcome::Unknown),
         }
     }
 }
 
 impl CommitLog for QuorumLog {
     fn commit(&self, mut record: CommitRecord, state: &dyn State) -> Result<(), EngineError> {
-        let (raft, runtime) = self.raft.get().ok_or(EngineError::Deposed)?;
+        let (raft, runtime) = self.raft.get().ok_or(EngineError::NotLeader)?;
         let evaluated_on = state.position();
         if record.position == evaluated_on {
             // So that each record is proposed on a position of its own.
@@ -114,7 +114,7 @@ impl CommitLog for QuorumLog {
         }
         // The log keeps entries for nodes that are behind. They must not keep request bodies alive, and the memory that these have reserved.
         for change in &mut record.keys {
-            if let After::Put(_, value) = &mut change.after {
+            if let NewState::Put(_, value) = &mut change.after {
                 *value = kvstore_types::Value::from_stored(
                     Bytes::copy_from_slice(&value.bytes),
                     value.media_type.clone(),
@@ -123,15 +123,15 @@ impl CommitLog for QuorumLog {
         }
         let proposal = Proposal::new(evaluated_on, record);
         match runtime.block_on(self.propose(raft, self.term.load(Ordering::Acquire), proposal))? {
-            Fate::Applied => Ok(()),
-            Fate::Never => Err(EngineError::Deposed),
-            Fate::Unknown => {
+            ProposalOutcome::Applied => Ok(()),
+            ProposalOutcome::Discarded => Err(EngineError::NotLeader),
+            ProposalOutcome::Unknown => {
                 Err(EngineError::Write("the cluster did not say in time what became of it".into()))
             }
         }
     }
 
-    fn keeps_refusals(&self) -> bool {
+    fn logs_rejections(&self) -> bool {
         true
     }
 
@@ -139,16 +139,17 @@ impl CommitLog for QuorumLog {
         &self.feed
     }
 
-    fn figures(&self) -> &LogFigures {
-        self.raft_log.figures()
+    fn stats(&self) -> &LogStats {
+        self.raft_log.stats()
     }
 
-    fn purge(&self, persisted: u64, _: &ChangesKept, missing_bytes: u64) -> bool {
-        // `log_bound.rs` deletes. A flush lets it delete more only where a closed file has what tables lack.
+    fn purge(&self, persisted: u64, _: &ChangeRetention, missing_bytes: u64) -> bool {
+        // `log_retention.rs` deletes. A flush lets it delete more only where a closed file has what
+        // tables lack.
         missing_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         !self.raft_log.is_full()
     }
 }

@@ -16,11 +16,11 @@ mod backlog;
 mod contents;
 mod files;
 mod log_state;
-mod step;
 mod storage;
 mod sync_times;
 #[cfg(test)]
 mod tests;
+mod update;
 mod writer;
 
 use std::{
@@ -31,7 +31,8 @@ use std::{
 };
 
 use kvstore_embedded::replication::{
-    AppliedPosition, HighWaterMark, LogFigures, LogReader, Marked, Recovery, WriteAheadLog, mutant,
+    AppliedPosition, HighWaterMark, LogReader, LogStats, Recovery, StoredHighWaterMark,
+    WriteAheadLog, mutant,
 };
 use kvstore_storage::MemoryPlan;
 use openraft::{LogIdOptionExt as _, impls::leader_id_std::LeaderId};
@@ -39,7 +40,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 pub(crate) use self::{backlog::Backlog, contents::LogFile, storage::is_purged};
-use self::{contents::Contents, files::Files, log_state::LogState, step::Step, writer::LogWriter};
+use self::{
+    contents::LogContents, files::LogFiles, log_state::LogState, update::LogUpdate,
+    writer::LogWriter,
+};
 use super::{
     followers::Followers,
     raft_types::{LogId, Vote},
@@ -55,8 +59,8 @@ pub(crate) struct RaftLog(Arc<OpenLog>);
 /// The log's thread ends with it.
 struct OpenLog {
     state: Arc<LogState>,
-    files: Files,
-    figures: Arc<LogFigures>,
+    files: LogFiles,
+    stats: Arc<LogStats>,
     followers: Followers,
 }
 
@@ -69,19 +73,21 @@ impl Drop for OpenLog {
 
 /// Finds out whether a log is whole, and where it ends. A node that has forgotten an entry or its vote would break what the others rest on: unlike
 /// a single node, it must not start.
-fn examine(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)> {
+fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)> {
     let recovery = Recovery::read_all(dir, identity)?;
-    let damaged = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
-    if let Some(damage) = recovery.damage().filter(|damage| damage.is_followed) {
-        return Err(damaged(damage.to_string()));
+    let corrupt = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
+    if let Some(corruption) =
+        recovery.corruption().filter(|corruption| corruption.has_later_records)
+    {
+        return Err(corrupt(corruption.to_string()));
     }
     let (last, _) = recovery.last();
     let reached = AppliedPosition { record: last.number, ..AppliedPosition::default() };
-    match Marked::read(dir, identity, dir) {
-        Ok(marked) if marked.lost_until(reached).is_some() => Err(damaged(
+    match StoredHighWaterMark::read(dir, identity, dir) {
+        Ok(stored) if stored.lost_until(reached).is_some() => Err(corrupt(
             "it ends before what this node has told the others that it keeps".to_owned(),
         )),
-        Err(reason) if last.number > 0 => Err(damaged(reason)),
+        Err(reason) if last.number > 0 => Err(corrupt(reason)),
         _ => Ok((recovery, reached)),
     }
 }
@@ -92,8 +98,8 @@ fn examine(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)
 /// # Errors
 /// It is damaged, can't be read, or begins after what is in tables.
 pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
-    examine(dir, identity)?;
-    let contents = Contents::read(&Files::new(LogReader::new(dir, identity)), None, 0)?;
+    verify_and_find_end(dir, identity)?;
+    let contents = LogContents::read(&LogFiles::new(LogReader::new(dir, identity)), None, 0)?;
     let (first, end) = contents.range();
     if first > applied.copied().next_index() {
         let reason = format!(
@@ -116,27 +122,27 @@ impl RaftLog {
         applied: Option<&LogId>,
         memory: MemoryPlan,
     ) -> io::Result<Self> {
-        let (recovery, reached) = examine(dir, identity)?;
-        recovery.cut(&dir.join("damaged"))?;
-        let wal = WriteAheadLog::begin(dir, identity, &recovery)?;
-        let mark = HighWaterMark::begin(dir, identity, dir, reached)?;
-        let files = Files::new(wal.reader());
+        let (recovery, reached) = verify_and_find_end(dir, identity)?;
+        recovery.truncate(&dir.join("damaged"))?;
+        let wal = WriteAheadLog::open(dir, identity, &recovery)?;
+        let high_water_mark = HighWaterMark::create(dir, identity, dir, reached)?;
+        let files = LogFiles::new(wal.reader());
         let mut contents =
-            Contents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
+            LogContents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
         if mutant::is("resumes-without-its-vote") {
             contents.vote = None;
         }
         contents.closed = wal.closed_segments();
-        let (state, figures) = (
+        let (state, stats) = (
             Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }),
-            wal.figures(),
+            wal.stats(),
         );
-        let writer = LogWriter::new(Arc::clone(&state), wal, mark);
+        let writer = LogWriter::new(Arc::clone(&state), wal, high_water_mark);
         std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
-        Ok(Self(Arc::new(OpenLog { state, files, figures, followers: Followers::default() })))
+        Ok(Self(Arc::new(OpenLog { state, files, stats, followers: Followers::default() })))
     }
 
-    fn contents(&self) -> MutexGuard<'_, Contents> {
+    fn contents(&self) -> MutexGuard<'_, LogContents> {
         self.0.state.contents.lock()
     }
 
@@ -147,14 +153,14 @@ impl RaftLog {
     }
 
     /// Has the log go on after what a state has already, with this node as the leader.
-    pub(crate) fn begin_after(&self, last: LogId, node: u64) {
+    pub(crate) fn start_after(&self, last: LogId, node: u64) {
         let mut contents = self.contents();
         contents.vote = Some(Vote {
             leader_id: LeaderId { term: last.leader_id.term, voted_for: node },
             committed: true,
         });
-        contents.begin_after(Some(last));
-        contents.queue.push(Step { previous: Some(last), entries: Vec::new(), flushed: None });
+        contents.continue_after(Some(last));
+        contents.queue.push(LogUpdate { previous: Some(last), entries: Vec::new(), flushed: None });
         self.0.state.changed.notify_all();
     }
 
@@ -165,8 +171,8 @@ impl RaftLog {
     }
 
     /// Its figures, without a wait for an append.
-    pub(crate) fn figures(&self) -> &LogFigures {
-        &self.0.figures
+    pub(crate) fn stats(&self) -> &LogStats {
+        &self.0.stats
     }
 
     /// Whether the disk had no room for the last append.

@@ -36,20 +36,21 @@ pub(crate) struct Proposal {
     /// Where the state was that the group was evaluated on. A node with any other state has diverged.
     pub(crate) evaluated_on: Position,
     /// The record's heads, as the log and the other nodes get them.
-    pub(crate) heads: Bytes,
+    pub(crate) headers: Bytes,
     pub(crate) record: Arc<CommitRecord>,
 }
 
 impl Proposal {
     pub(crate) fn new(evaluated_on: Position, record: CommitRecord) -> Self {
-        let mut heads = Vec::with_capacity(128 * (record.keys.len() + record.requests.len()) + 64);
-        record.encode_heads(&mut heads);
-        Self { evaluated_on, heads: heads.into(), record: Arc::new(record) }
+        let mut headers =
+            Vec::with_capacity(128 * (record.keys.len() + record.requests.len()) + 64);
+        record.encode_headers(&mut headers);
+        Self { evaluated_on, headers: headers.into(), record: Arc::new(record) }
     }
 
     /// What it takes in memory, about.
     pub(crate) fn bytes(&self) -> u64 {
-        2 * self.heads.len() as u64
+        2 * self.headers.len() as u64
             + self.record.values().map(|value| value.len() as u64).sum::<u64>()
     }
 }
@@ -82,10 +83,10 @@ pub(crate) fn committed_leader(term: u64) -> CommittedLeaderIdOf<Types> {
 
 /// How the state names an entry: the first one has the index 0, and the number 1.
 pub(crate) fn record_id(log_id: &LogId) -> RecordId {
-    RecordId { number: log_id.index + 1, run: log_id.leader_id.term }
+    RecordId { number: log_id.index + 1, incarnation: log_id.leader_id.term }
 }
 
 /// The entry of a record; `None` where there was none yet.
 pub(crate) fn entry_id(record: RecordId) -> Option<LogId> {
-    Some(log_id(record.run, record.number.checked_sub(1)?))
+    Some(log_id(record.incarnation, record.number.checked_sub(1)?))
 }

@@ -14,9 +14,9 @@ use tokio::{
 #[derive(Default)]
 pub(crate) struct ReadRounds {
     started: AtomicU64,
-    wanted: Notify,
+    requested: Notify,
     /// The number of the last successful round, and when it ended.
-    passed: watch::Sender<Option<(u64, Instant)>>,
+    last_success: watch::Sender<Option<(u64, Instant)>>,
     /// How many entries were committed when the leader last responded.
     pub(crate) committed: AtomicU64,
 }
@@ -29,20 +29,25 @@ impl ReadRounds {
 
     /// Releases the reads of a successful round, and waits until the next read arrives or `pause` is over.
     pub(crate) async fn finish(&self, round: u64, pause: Duration) {
-        self.passed.send_replace(Some((round, Instant::now())));
-        let _ = timeout(pause, self.wanted.notified()).await;
+        self.last_success.send_replace(Some((round, Instant::now())));
+        let _ = timeout(pause, self.requested.notified()).await;
     }
 
     /// Whether a round that starts after this call succeeds in time.
-    pub(crate) async fn next_passes(&self, within: Duration) -> bool {
-        let (running, mut passed) = (self.started.load(Ordering::SeqCst), self.passed.subscribe());
-        self.wanted.notify_one();
-        timeout(within, passed.wait_for(|passed| passed.is_some_and(|(round, _)| round > running)))
-            .await
-            .is_ok()
+    pub(crate) async fn wait_for_next(&self, within: Duration) -> bool {
+        let (running, mut last_success) =
+            (self.started.load(Ordering::SeqCst), self.last_success.subscribe());
+        self.requested.notify_one();
+        timeout(
+            within,
+            last_success
+                .wait_for(|last_success| last_success.is_some_and(|(round, _)| round > running)),
+        )
+        .await
+        .is_ok()
     }
 
-    pub(crate) fn has_passed_within(&self, period: Duration) -> bool {
-        self.passed.borrow().is_some_and(|(_, at)| at.elapsed() <= period)
+    pub(crate) fn has_succeeded_within(&self, period: Duration) -> bool {
+        self.last_success.borrow().is_some_and(|(_, at)| at.elapsed() <= period)
     }
 }

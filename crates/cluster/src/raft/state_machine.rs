@@ -37,9 +37,9 @@ const NEVER: Timestamp = Timestamp::from_micros(i64::MAX);
 
 /// Cheap to clone; clones are the same state.
 #[derive(Clone)]
-pub(crate) struct StateMachine(Arc<Shared>);
+pub(crate) struct StateMachine(Arc<StateMachineInner>);
 
-struct Shared {
+struct StateMachineInner {
     replica: Arc<dyn Replica>,
     snapshots: Snapshots,
     feed: Arc<ChangeFeed>,
@@ -52,9 +52,9 @@ struct Shared {
     /// When the next entry expires that readers still see, in microseconds.
     next_expiry: Mutex<Timestamp>,
     /// How many entries are applied, and the position after them, of one moment.
-    reached: Mutex<(u64, Position)>,
+    applied_position: Mutex<(u64, Position)>,
     /// The index of an entry that the leader evaluated on another state. Neither it nor any later entry is applied.
-    misplaced: OnceLock<u64>,
+    diverged_at: OnceLock<u64>,
 }
 
 impl StateMachine {
@@ -71,8 +71,8 @@ impl StateMachine {
         std::iter::from_fn(|| indexes.take_varint().ok())
             .last()
             .into_iter()
-            .for_each(|index| feed.forget_until(index + 1));
-        let shared = Shared {
+            .for_each(|index| feed.invalidate_until(index + 1));
+        let inner = StateMachineInner {
             membership: Default::default(),
             snapshots: Snapshots::new(Arc::clone(&replica)),
             replica,
@@ -81,11 +81,11 @@ impl StateMachine {
             applied: Default::default(),
             failure: Default::default(),
             next_expiry: Default::default(),
-            reached: Default::default(),
-            misplaced: Default::default(),
+            applied_position: Default::default(),
+            diverged_at: Default::default(),
         };
-        shared.load()?;
-        Ok(Self(Arc::new(shared)))
+        inner.load()?;
+        Ok(Self(Arc::new(inner)))
     }
 
     /// How many entries are applied.
@@ -94,13 +94,13 @@ impl StateMachine {
     }
 
     /// How many entries are applied, and the position after them.
-    pub(crate) fn reached(&self) -> (u64, Position) {
-        *self.0.reached.lock()
+    pub(crate) fn applied_position(&self) -> (u64, Position) {
+        *self.0.applied_position.lock()
     }
 
     /// The index of the entry at which this node stopped applying its log, if it did.
-    pub(crate) fn misplaced(&self) -> Option<u64> {
-        self.0.misplaced.get().copied()
+    pub(crate) fn diverged_at(&self) -> Option<u64> {
+        self.0.diverged_at.get().copied()
     }
 
     /// Why nothing can be applied any more, once that is so.
@@ -110,7 +110,7 @@ impl StateMachine {
 
     /// Notes that this node can't go on.
     pub(crate) fn fail(&self, reason: String) {
-        self.0.failure.send_modify(|known| *known = known.take().or(Some(reason)));
+        self.0.failure.send_modify(|failure| *failure = failure.take().or(Some(reason)));
     }
 
     /// When the next entry expires that readers still see.
@@ -140,11 +140,11 @@ fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
     Ok(replica.next_expiry(replica.position().stamp)?.unwrap_or(NEVER))
 }
 
-impl Shared {
+impl StateMachineInner {
     /// Reads the state of the engine after a start or after the installation of a snapshot.
     fn load(&self) -> Result<(), EngineError> {
         if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
-            self.feed.belongs_to(decode_cluster_number(&number)?);
+            self.feed.set_store_id(decode_cluster_number(&number)?);
         }
         let membership = self
             .replica
@@ -158,22 +158,22 @@ impl Shared {
     }
 
     fn publish(&self, applied: u64) {
-        *self.reached.lock() = (applied, self.replica.position());
+        *self.applied_position.lock() = (applied, self.replica.position());
         self.applied.send_replace(applied);
     }
 
     fn apply(&self, entry: &Entry) -> Result<(), EngineError> {
         let (id, term) = (record_id(&entry.log_id), entry.log_id.leader_id.term);
         if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.evaluated_on != self.replica.position())
-            && self.misplaced.set(entry.log_id.index).is_ok()
+            && self.diverged_at.set(entry.log_id.index).is_ok()
         {
             metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
         }
-        if self.misplaced.get().is_some() {
+        if self.diverged_at.get().is_some() {
             self.proposals.abandon();
             return Ok(());
         }
-        self.proposals.reached(term);
+        self.proposals.reached_term(term);
         match &entry.payload {
             EntryPayload::Normal(proposal) => {
                 if mutant::is("leader-misses-a-change")
@@ -190,28 +190,24 @@ impl Shared {
                 self.feed.publish(id, &proposal.record, LogOffset::default());
             }
             payload => {
-                let mut unchanged = self.replica.unchanged();
+                let mut noop = self.replica.noop_record();
                 // No term begins with data.
-                unchanged.meta.extend(term_starts::with_entry(&*self.replica, &entry.log_id)?);
+                noop.meta.extend(term_starts::meta_update_for(&*self.replica, &entry.log_id)?);
                 if let EntryPayload::Membership(membership) = payload {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    unchanged
-                        .meta
-                        .push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
+                    noop.meta.push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
                     if self.replica.meta(CLUSTER_NAME)?.is_none() {
                         let number = cluster_number(membership.voter_ids());
-                        unchanged
-                            .meta
-                            .push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
-                        self.feed.belongs_to(number);
+                        noop.meta.push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
+                        self.feed.set_store_id(number);
                     }
                     *self.membership.lock() = stored;
                 }
-                self.replica.apply_next(id, &unchanged)?;
-                self.feed.publish(id, &unchanged, LogOffset::default());
+                self.replica.apply_next(id, &noop)?;
+                self.feed.publish(id, &noop, LogOffset::default());
             }
         }
-        self.follow_expiry(entry)?;
+        self.update_next_expiry(entry)?;
         self.publish(id.number);
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.proposals.applied(term);
@@ -219,7 +215,7 @@ impl Shared {
         Ok(())
     }
 
-    fn follow_expiry(&self, entry: &Entry) -> Result<(), EngineError> {
+    fn update_next_expiry(&self, entry: &Entry) -> Result<(), EngineError> {
         let mut next = self.next_expiry.lock();
         if self.replica.position().stamp >= *next {
             *next = next_expiry(&*self.replica)?;
@@ -264,18 +260,18 @@ impl RaftStateMachine<Types> for StateMachine {
         _: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> io::Result<()> {
-        let shared = &self.0;
+        let inner = &self.0;
         tokio::task::block_in_place(|| match snapshot {
-            SnapshotData::Received(copy) => {
-                shared.replica.install(&copy.path).map_err(io::Error::other)
+            SnapshotData::Received(received) => {
+                inner.replica.install(&received.path).map_err(io::Error::other)
             }
             SnapshotData::Live(node) => {
-                shared.replica.install(&node.copy()?.path).map_err(io::Error::other)
+                inner.replica.install(&node.checkpoint()?.path).map_err(io::Error::other)
             }
         })?;
-        shared.proposals.abandon();
-        shared.feed.restart(shared.replica.applied());
-        shared.load().map_err(io::Error::other)
+        inner.proposals.abandon();
+        inner.feed.restart(inner.replica.applied());
+        inner.load().map_err(io::Error::other)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {

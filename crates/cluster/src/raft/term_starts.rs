@@ -8,11 +8,11 @@ use kvstore_types::encoding::{Reader as _, Writer as _};
 
 use super::raft_types::LogId;
 
-const NAME: &str = "term-starts";
+const META_NAME: &str = "term-starts";
 const TERMS_MAX: usize = 1_024;
 
 fn load(replica: &dyn Replica) -> Result<Vec<(u64, u64)>, EngineError> {
-    let stored = replica.meta(NAME)?.unwrap_or_default();
+    let stored = replica.meta(META_NAME)?.unwrap_or_default();
     let (mut rest, mut starts) = (&stored[..], Vec::new());
     while !rest.is_empty() {
         starts.push((rest.take_varint()?, rest.take_varint()?));
@@ -21,11 +21,11 @@ fn load(replica: &dyn Replica) -> Result<Vec<(u64, u64)>, EngineError> {
 }
 
 /// The name and the value that an engine has to keep with the next entry, if that begins a term.
-pub(crate) fn with_entry(
+pub(crate) fn meta_update_for(
     replica: &dyn Replica,
     next: &LogId,
 ) -> Result<Option<(String, Vec<u8>)>, EngineError> {
-    let (previous, term) = (replica.applied().run, next.leader_id.term);
+    let (previous, term) = (replica.applied().incarnation, next.leader_id.term);
     if previous == term {
         return Ok(None);
     }
@@ -39,7 +39,7 @@ pub(crate) fn with_entry(
         stored.put_varint(*term);
         stored.put_varint(*index);
     }
-    Ok(Some((NAME.to_owned(), stored)))
+    Ok(Some((META_NAME.to_owned(), stored)))
 }
 
 /// The term of an applied entry, unless that is before the first start that is kept.

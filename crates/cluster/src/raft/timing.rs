@@ -66,7 +66,7 @@ impl Timing {
             election_timeout_min: millis(self.election).saturating_sub(1),
             election_timeout_max: millis(self.election),
             quorum_loss_probe_interval: Some(millis(self.election * 2)),
-            // `log_bound.rs` decides when to build a snapshot and purge the log.
+            // `log_retention.rs` decides when to build a snapshot and purge the log.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             // A follower whose log was rolled back must not crash the leader. The follower excludes itself (`divergence.rs`).

@@ -15,15 +15,15 @@ use kvstore_storage::create_private_dir;
 use kvstore_types::encoding::Reader as _;
 use parking_lot::Mutex;
 
-use super::copy::{Copy, damaged};
+use super::snapshot_dir::{SnapshotDir, invalid_data};
 use crate::raft::codec::text;
 
 /// A transfer in which no piece arrives for so long is given up, at both ends.
-pub(super) const PIECE_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that has applied entries since the last piece has caught up by the log.
-const SILENCE_WITH_ENTRIES_MAX: Duration = Duration::from_secs(3);
+const CATCHING_UP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// After its last piece the sender may still be verifying its files.
-const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) struct Inbox {
     replica: Arc<dyn Replica>,
@@ -31,13 +31,13 @@ pub(crate) struct Inbox {
     /// Held while a piece is written.
     transfers: Mutex<Transfers>,
     /// The room that the last offer needed and did not find, and when it came.
-    refused: Mutex<Option<(u64, Instant)>>,
+    rejected_offer: Mutex<Option<(u64, Instant)>>,
 }
 
 #[derive(Default)]
 struct Transfers {
     /// With the time of its last piece.
-    current: Option<(Copy, Instant)>,
+    current: Option<(SnapshotDir, Instant)>,
     /// How many entries were applied at that time.
     applied: u64,
     /// The folder of the one before: a late piece of it must not begin it again.
@@ -45,35 +45,36 @@ struct Transfers {
 }
 
 impl Transfers {
-    fn end(&mut self) -> Option<Copy> {
-        let (copy, _) = self.current.take()?;
-        self.ended.clone_from(&copy.path);
-        Some(copy)
+    fn end(&mut self) -> Option<SnapshotDir> {
+        let (snapshot, _) = self.current.take()?;
+        self.ended.clone_from(&snapshot.path);
+        Some(snapshot)
     }
 
-    fn is_current(&self, folder: &Path) -> bool {
-        self.current.as_ref().is_some_and(|(copy, _)| copy.path == folder)
+    fn is_current(&self, session_dir: &Path) -> bool {
+        self.current.as_ref().is_some_and(|(snapshot, _)| snapshot.path == session_dir)
     }
 }
 
 impl Inbox {
     pub(super) fn new(replica: Arc<dyn Replica>, dir: PathBuf) -> Self {
-        Self { replica, dir, transfers: Mutex::default(), refused: Mutex::default() }
+        Self { replica, dir, transfers: Mutex::default(), rejected_offer: Mutex::default() }
     }
 
     /// Says whether the disk has room for a copy beside the data that it replaces. Blocks.
-    pub(crate) fn take_offer(&self, mut body: &[u8]) -> io::Result<()> {
-        let needed = body.take_varint().map_err(damaged)?.saturating_add(reserve::START_BYTES);
+    pub(crate) fn handle_offer(&self, mut body: &[u8]) -> io::Result<()> {
+        let needed =
+            body.take_varint().map_err(invalid_data)?.saturating_add(reserve::STARTUP_BYTES);
         drop(self.transfers.lock().end());
         let free = self.free_bytes();
-        let before = std::mem::replace(
-            &mut *self.refused.lock(),
+        let previous = std::mem::replace(
+            &mut *self.rejected_offer.lock(),
             (free < needed).then(|| (needed, Instant::now())),
         );
         if free >= needed {
             return Ok(());
         }
-        if before.is_none() {
+        if previous.is_none() {
             tracing::error!(
                 needed,
                 free,
@@ -88,83 +89,91 @@ impl Inbox {
 
     /// What the disk lacks for the copy that is being offered.
     pub(crate) fn missing_bytes(&self) -> u64 {
-        let refused = self.refused.lock().filter(|(_, at)| at.elapsed() < PIECE_WAIT_MAX);
-        refused.map_or(0, |(needed, _)| needed.saturating_sub(self.free_bytes()))
+        let rejected_offer =
+            self.rejected_offer.lock().filter(|(_, at)| at.elapsed() < CHUNK_TIMEOUT);
+        rejected_offer.map_or(0, |(needed, _)| needed.saturating_sub(self.free_bytes()))
     }
 
     /// Writes a piece of a file. Blocks.
-    pub(crate) fn take_piece(&self, mut body: &[u8]) -> io::Result<()> {
+    pub(crate) fn write_chunk(&self, mut body: &[u8]) -> io::Result<()> {
         let body = &mut body;
-        let folder = self.folder(body)?;
-        let name = plain(body)?;
-        let offset = body.take_varint().map_err(damaged)?;
+        let session_dir = self.session_dir(body)?;
+        let name = read_file_name(body)?;
+        let offset = body.take_varint().map_err(invalid_data)?;
         let mut transfers = self.transfers.lock();
-        if !transfers.is_current(&folder) {
-            if offset > 0 || transfers.ended == folder {
-                return Err(given_up());
+        if !transfers.is_current(&session_dir) {
+            if offset > 0 || transfers.ended == session_dir {
+                return Err(transfer_abandoned());
             }
             drop(transfers.end());
         }
         transfers
             .current
-            .get_or_insert_with(|| (Copy { path: folder.clone() }, Instant::now()))
+            .get_or_insert_with(|| (SnapshotDir { path: session_dir.clone() }, Instant::now()))
             .1 = Instant::now();
         transfers.applied = self.replica.applied().number;
-        let written = create_private_dir(&folder)
+        let written = create_private_dir(&session_dir)
             .and_then(|()| {
-                OpenOptions::new().create(true).truncate(false).write(true).open(folder.join(name))
+                OpenOptions::new()
+                    .create(true)
+                    .truncate(false)
+                    .write(true)
+                    .open(session_dir.join(name))
             })
             .and_then(|file| file.write_all_at(body, offset));
         written.inspect_err(|_| drop(transfers.end()))
     }
 
     /// Takes out the copy whose session a message begins with, once it is on disk. Blocks.
-    pub(super) fn take_copy(&self, body: &mut &[u8]) -> io::Result<Copy> {
-        let folder = self.folder(body)?;
+    pub(super) fn take_snapshot(&self, body: &mut &[u8]) -> io::Result<SnapshotDir> {
+        let session_dir = self.session_dir(body)?;
         let mut transfers = self.transfers.lock();
-        let copy = transfers
-            .is_current(&folder)
+        let snapshot = transfers
+            .is_current(&session_dir)
             .then(|| transfers.end())
             .flatten()
-            .ok_or_else(given_up)?;
+            .ok_or_else(transfer_abandoned)?;
         drop(transfers);
-        for file in fs::read_dir(&folder)? {
+        for file in fs::read_dir(&session_dir)? {
             File::open(file?.path())?.sync_all()?;
         }
-        File::open(&folder)?.sync_all()?;
-        Ok(copy)
+        File::open(&session_dir)?.sync_all()?;
+        Ok(snapshot)
     }
 
     /// Removes a copy whose sender has fallen silent. Blocks, but not for a piece that is being written.
     pub(crate) fn remove_if_idle(&self, now: Instant) {
         let Some(mut transfers) = self.transfers.try_lock() else { return };
-        let silence_max = if self.replica.applied().number > transfers.applied {
-            SILENCE_WITH_ENTRIES_MAX
+        let idle_timeout = if self.replica.applied().number > transfers.applied {
+            CATCHING_UP_IDLE_TIMEOUT
         } else {
-            SILENCE_MAX
+            IDLE_TIMEOUT
         };
-        if transfers.current.as_ref().is_some_and(|(_, last_piece)| now - *last_piece > silence_max)
+        if transfers
+            .current
+            .as_ref()
+            .is_some_and(|(_, last_chunk)| now - *last_chunk > idle_timeout)
         {
             drop(transfers.end());
         }
     }
 
     fn free_bytes(&self) -> u64 {
-        self.replica.disk().map_or(u64::MAX, |disk| disk.free_bytes)
+        self.replica.disk_usage().map_or(u64::MAX, |disk| disk.free_bytes)
     }
 
-    fn folder(&self, body: &mut &[u8]) -> io::Result<PathBuf> {
-        Ok(self.dir.join(format!("received-{}", plain(body)?)))
+    fn session_dir(&self, body: &mut &[u8]) -> io::Result<PathBuf> {
+        Ok(self.dir.join(format!("received-{}", read_file_name(body)?)))
     }
 }
 
-fn given_up() -> io::Error {
+fn transfer_abandoned() -> io::Error {
     io::Error::other("the node has given up this copy")
 }
 
 /// Takes a name that can't lead out of its folder.
-fn plain<'a>(body: &mut &'a [u8]) -> io::Result<&'a str> {
-    let name = text(body.take_bytes().map_err(damaged)?).map_err(damaged)?;
+fn read_file_name<'a>(body: &mut &'a [u8]) -> io::Result<&'a str> {
+    let name = text(body.take_bytes().map_err(invalid_data)?).map_err(invalid_data)?;
     let is_plain =
         Path::new(name).components().count() == 1 && !name.starts_with('.') && !name.contains('/');
     if is_plain { Ok(name) } else { Err(io::ErrorKind::InvalidInput.into()) }

@@ -9,13 +9,13 @@ use std::{
 use bytes::Bytes;
 use kvstore_types::encoding::Writer as _;
 
-use super::{copy::Copy, inbox::PIECE_WAIT_MAX};
+use super::{inbox::CHUNK_TIMEOUT, snapshot_dir::SnapshotDir};
 use crate::transport::{
-    messages::SNAPSHOT_PIECE,
-    peers::{Peers, Purpose},
+    messages::SNAPSHOT_CHUNK,
+    peers::{ConnectionPurpose, Peers},
 };
 
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// The slowest disk that is waited for while it syncs and verifies a copy.
 const VERIFIED_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// The pause after a failure doubles from the first to the second.
@@ -35,41 +35,41 @@ pub(crate) struct Recipient<'a> {
 impl Recipient<'_> {
     /// Calls the node, which has to read so many bytes before it answers.
     pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
-        let limit = PIECE_WAIT_MAX + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
+        let limit = CHUNK_TIMEOUT + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
         tokio::time::timeout(
             limit,
-            self.peers.call(self.id, self.url, Purpose::Snapshots, kind, body),
+            self.peers.call(self.id, self.url, ConnectionPurpose::Snapshots, kind, body),
         )
         .await?
         .map_err(io::Error::other)
     }
 
     /// Finds out whether the node is there.
-    pub(super) async fn reach(&self) -> io::Result<()> {
-        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url))
+    pub(super) async fn ping(&self) -> io::Result<()> {
+        tokio::time::timeout(CHUNK_TIMEOUT, self.peers.poll(self.id, self.url))
             .await?
             .map(drop)
             .map_err(io::Error::other)
     }
 
-    pub(super) async fn send_files(&self, copy: &Copy) -> io::Result<()> {
-        for file in fs::read_dir(&copy.path)? {
+    pub(super) async fn send_files(&self, snapshot: &SnapshotDir) -> io::Result<()> {
+        for file in fs::read_dir(&snapshot.path)? {
             let file = file?;
-            let (mut from, mut offset) = (File::open(file.path())?, 0);
+            let (mut source, mut offset) = (File::open(file.path())?, 0);
             loop {
-                let mut piece = Vec::with_capacity(PIECE_BYTES + 256);
-                piece.put_bytes(copy.session().as_bytes());
-                piece.put_bytes(file.file_name().to_string_lossy().as_bytes());
-                piece.put_varint(offset);
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES + 256);
+                chunk.put_bytes(snapshot.session().as_bytes());
+                chunk.put_bytes(file.file_name().to_string_lossy().as_bytes());
+                chunk.put_varint(offset);
                 let read = tokio::task::block_in_place(|| {
-                    from.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece)
+                    source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)
                 })?;
                 // An empty file is a file too.
                 if read > 0 || offset == 0 {
-                    self.call(SNAPSHOT_PIECE, piece.into(), 0).await?;
+                    self.call(SNAPSHOT_CHUNK, chunk.into(), 0).await?;
                 }
                 offset += read as u64;
-                if read < PIECE_BYTES {
+                if read < CHUNK_BYTES {
                     break;
                 }
             }

@@ -1,7 +1,7 @@
 //! Writes on their way to the leader, and its answers on their way back.
 
 use bytes::Bytes;
-use kvstore_storage::{Reason, RefusalClass, StoreError};
+use kvstore_storage::{Reason, RejectionClass, StoreError};
 use kvstore_types::{
     Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind,
     Mutation, Outcome, RequestHash, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl,
@@ -10,20 +10,20 @@ use kvstore_types::{
 };
 
 use super::parts_codec::{
-    Body, Decoded, put_optional_header, put_patch, put_unfit, put_value, take_optional_header,
-    take_patch, take_ttl, take_unfit,
+    BodyReader, Decoded, put_optional_header, put_patch, put_patch_conflict, put_value,
+    take_optional_header, take_patch, take_patch_conflict, take_ttl,
 };
 
 /// What a node says to a write that it was sent.
-pub(crate) enum Answer<T> {
+pub(crate) enum WriteReply<T> {
     /// It does not lead, and has done nothing.
-    NotLeading,
+    NotLeader,
     Done(Result<T, StoreError>),
 }
 
-const NOT_LEADING: u8 = 0;
+const NOT_LEADER: u8 = 0;
 const DONE: u8 = 1;
-const REFUSED: u8 = 2;
+const FAILED: u8 = 2;
 
 pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
     let mut out = Vec::with_capacity(batch.weight() + 64);
@@ -73,11 +73,11 @@ pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
 }
 
 pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
-    let body = &mut Body::new(body);
+    let body = &mut BodyReader::new(body);
     let request = match body.tag()? {
         0 => None,
         _ => {
-            let key = IdempotencyKey::new(body.text()?).map_err(|_| DecodeError::OutOfRange)?;
+            let key = IdempotencyKey::new(body.string()?).map_err(|_| DecodeError::OutOfRange)?;
             Some((key, RequestHash(body.rest.take_array()?)))
         }
     };
@@ -85,7 +85,7 @@ pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
         let key = body.key()?;
         let condition = match body.tag()? {
             0 => None,
-            1 => Some(Condition::Revision(Revision(body.number()?))),
+            1 => Some(Condition::Revision(Revision(body.varint()?))),
             2 => Some(Condition::Present),
             3 => Some(Condition::Absent),
             4 => Some(Condition::UnmodifiedSince(body.rest.take_time()?)),
@@ -101,10 +101,10 @@ pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
         };
         Ok(Item { key, mutation, condition })
     })?;
-    let made = |key| WriteBatch::new(items, key).map_err(|_| DecodeError::OutOfRange);
+    let build = |key| WriteBatch::new(items, key).map_err(|_| DecodeError::OutOfRange);
     match request {
-        None => made(None),
-        Some((key, hash)) => Ok(made(Some(key))?.for_request(hash)),
+        None => build(None),
+        Some((key, hash)) => Ok(build(Some(key))?.for_request(hash)),
     }
 }
 
@@ -121,8 +121,8 @@ pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {
 }
 
 pub(crate) fn decode_restore(body: &Bytes) -> Decoded<RestoreBatch> {
-    let body = &mut Body::new(body);
-    let expected = Revision(body.number()?);
+    let body = &mut BodyReader::new(body);
+    let expected = Revision(body.varint()?);
     let items = body.list(|body| {
         Ok(RestoreItem { key: body.key()?, header: body.header()?, value: body.value()? })
     })?;
@@ -137,19 +137,19 @@ fn put_failed(out: &mut Vec<u8>, failed: &[FailedCondition]) {
     }
 }
 
-fn take_failed(body: &mut Body<'_>) -> Decoded<Vec<FailedCondition>> {
+fn take_failed(body: &mut BodyReader<'_>) -> Decoded<Vec<FailedCondition>> {
     body.list(|body| {
         Ok(FailedCondition { index: body.size()?, current: take_optional_header(body)? })
     })
 }
 
 /// An outcome that can be sent.
-pub(crate) trait Sent: Sized {
+pub(crate) trait WireOutcome: Sized {
     fn encode(&self, out: &mut Vec<u8>);
-    fn decode(body: &mut Body<'_>) -> Decoded<Self>;
+    fn decode(body: &mut BodyReader<'_>) -> Decoded<Self>;
 }
 
-impl Sent for Outcome {
+impl WireOutcome for Outcome {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Applied(Applied { revision, stamp, items, values, replayed }) => {
@@ -178,16 +178,16 @@ impl Sent for Outcome {
                 out.put_varint(items.len() as u64);
                 for UnfitItem { index, reason } in items {
                     out.put_varint(*index as u64);
-                    put_unfit(out, *reason);
+                    put_patch_conflict(out, *reason);
                 }
             }
         }
     }
 
-    fn decode(body: &mut Body<'_>) -> Decoded<Self> {
+    fn decode(body: &mut BodyReader<'_>) -> Decoded<Self> {
         match body.tag()? {
             tag @ (0 | 1) => {
-                let (revision, stamp) = (Revision(body.number()?), body.rest.take_time()?);
+                let (revision, stamp) = (Revision(body.varint()?), body.rest.take_time()?);
                 let items = body.list(|body| {
                     let kind = Kind::from_byte(body.tag()?).ok_or(DecodeError::OutOfRange)?;
                     Ok(ItemOutcome { kind, header: take_optional_header(body)? })
@@ -198,17 +198,15 @@ impl Sent for Outcome {
             2 => Ok(Self::Unchanged),
             3 => Ok(Self::ConditionFailed(take_failed(body)?)),
             4 => Ok(Self::IdempotencyMismatch),
-            5 => {
-                Ok(Self::Unfit(body.list(|body| {
-                    Ok(UnfitItem { index: body.size()?, reason: take_unfit(body)? })
-                })?))
-            }
+            5 => Ok(Self::Unfit(body.list(|body| {
+                Ok(UnfitItem { index: body.size()?, reason: take_patch_conflict(body)? })
+            })?)),
             _ => Err(DecodeError::OutOfRange),
         }
     }
 }
 
-impl Sent for RestoreOutcome {
+impl WireOutcome for RestoreOutcome {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Restored { applied } => {
@@ -223,92 +221,92 @@ impl Sent for RestoreOutcome {
                 out.push(2);
                 put_failed(out, failed);
             }
-            Self::Ahead(places) => {
+            Self::Ahead(indexes) => {
                 out.push(3);
-                out.put_varint(places.len() as u64);
-                places.iter().for_each(|place| out.put_varint(*place as u64));
+                out.put_varint(indexes.len() as u64);
+                indexes.iter().for_each(|index| out.put_varint(*index as u64));
             }
         }
     }
 
-    fn decode(body: &mut Body<'_>) -> Decoded<Self> {
+    fn decode(body: &mut BodyReader<'_>) -> Decoded<Self> {
         match body.tag()? {
-            0 => Ok(Self::Restored { applied: Revision(body.number()?) }),
-            1 => Ok(Self::Moved { applied: Revision(body.number()?) }),
+            0 => Ok(Self::Restored { applied: Revision(body.varint()?) }),
+            1 => Ok(Self::Moved { applied: Revision(body.varint()?) }),
             2 => Ok(Self::Occupied(take_failed(body)?)),
-            3 => Ok(Self::Ahead(body.list(Body::size)?)),
+            3 => Ok(Self::Ahead(body.list(BodyReader::size)?)),
             _ => Err(DecodeError::OutOfRange),
         }
     }
 }
 
 /// `applied`: how many entries the leader has applied with it.
-pub(crate) fn encode_answer<T: Sent>(answer: &Answer<T>, applied: u64) -> Bytes {
+pub(crate) fn encode_write_reply<T: WireOutcome>(reply: &WriteReply<T>, applied: u64) -> Bytes {
     let mut out = Vec::with_capacity(128);
     out.extend_from_slice(&applied.to_le_bytes());
-    match answer {
-        Answer::NotLeading => out.push(NOT_LEADING),
-        Answer::Done(Ok(outcome)) => {
+    match reply {
+        WriteReply::NotLeader => out.push(NOT_LEADER),
+        WriteReply::Done(Ok(outcome)) => {
             out.push(DONE);
             outcome.encode(&mut out);
         }
-        Answer::Done(Err(error)) => {
-            out.push(REFUSED);
+        WriteReply::Done(Err(error)) => {
+            out.push(FAILED);
             put_error(&mut out, error);
         }
     }
     out.into()
 }
 
-pub(crate) fn decode_answer<T: Sent>(body: &Bytes) -> Decoded<(Answer<T>, u64)> {
-    let mut body = Body::new(body);
+pub(crate) fn decode_write_reply<T: WireOutcome>(body: &Bytes) -> Decoded<(WriteReply<T>, u64)> {
+    let mut body = BodyReader::new(body);
     let applied = u64::from_le_bytes(body.rest.take_array()?);
-    let answer = match body.tag()? {
-        NOT_LEADING => Answer::NotLeading,
-        DONE => Answer::Done(Ok(T::decode(&mut body)?)),
-        REFUSED => Answer::Done(Err(take_error(&mut body)?)),
+    let reply = match body.tag()? {
+        NOT_LEADER => WriteReply::NotLeader,
+        DONE => WriteReply::Done(Ok(T::decode(&mut body)?)),
+        FAILED => WriteReply::Done(Err(take_error(&mut body)?)),
         _ => return Err(DecodeError::OutOfRange),
     };
-    Ok((answer, applied))
+    Ok((reply, applied))
 }
 
 /// An error is a tag, a number, a text and, of a refusal, its reason's word. A node that does not know the word goes by the tag.
 fn put_error(out: &mut Vec<u8>, error: &StoreError) {
-    let (tag, number, text, word) = match error {
-        StoreError::Refused(refusal) | StoreError::Unknown(refusal) => {
-            let tag = match refusal.class {
-                RefusalClass::OutcomeUnknown => 0,
-                RefusalClass::RateLimited | RefusalClass::Overloaded => 1,
-                RefusalClass::Unavailable if refusal.reason == Reason::DataDamaged => 7,
-                RefusalClass::Unavailable => 2,
-                RefusalClass::NoSpace => 6,
+    let (tag, number, text, code) = match error {
+        StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {
+            let tag = match rejection.class {
+                RejectionClass::OutcomeUnknown => 0,
+                RejectionClass::RateLimited | RejectionClass::Overloaded => 1,
+                RejectionClass::Unavailable if rejection.reason == Reason::DataDamaged => 7,
+                RejectionClass::Unavailable => 2,
+                RejectionClass::NoSpace => 6,
             };
-            (tag, 0, refusal.cause.as_deref().unwrap_or_default(), refusal.reason.word())
+            (tag, 0, rejection.cause.as_deref().unwrap_or_default(), rejection.reason.code())
         }
-        StoreError::Damaged(what) => (8, 0, what.as_str(), ""),
+        StoreError::Corrupt(detail) => (8, 0, detail.as_str(), ""),
         StoreError::Read(reason) => (9, 0, reason.as_str(), ""),
         StoreError::TooLarge { limit } => (10, *limit, "", ""),
         StoreError::Checkpoint(_)
-        | StoreError::Members(_)
+        | StoreError::Membership(_)
         | StoreError::Purged
         | StoreError::NotSupported(_) => {
-            (0, 0, "the leader answered something else", Reason::StoreFailed.word())
+            (0, 0, "the leader answered something else", Reason::StoreFailed.code())
         }
     };
     out.push(tag);
     out.put_varint(number);
     out.put_bytes(text.as_bytes());
-    out.put_bytes(word.as_bytes());
+    out.put_bytes(code.as_bytes());
 }
 
-fn take_error(body: &mut Body<'_>) -> Decoded<StoreError> {
-    let (tag, number) = (body.tag()?, body.number()?);
-    let cause = body.text()?.to_owned();
-    let word = body.text()?;
+fn take_error(body: &mut BodyReader<'_>) -> Decoded<StoreError> {
+    let (tag, number) = (body.tag()?, body.varint()?);
+    let cause = body.string()?.to_owned();
+    let code = body.string()?;
     let reason = Reason::ALL
         .iter()
         .copied()
-        .find(|reason| reason.word() == word)
+        .find(|reason| reason.code() == code)
         .unwrap_or(Reason::Unspecified);
     Ok(match tag {
         0 => reason.outcome_unknown(cause),
@@ -316,7 +314,7 @@ fn take_error(body: &mut Body<'_>) -> Decoded<StoreError> {
         1 | 2 => reason.caused_by(cause),
         6 => Reason::DiskFull.caused_by(cause),
         7 => Reason::DataDamaged.into(),
-        8 => StoreError::Damaged(cause),
+        8 => StoreError::Corrupt(cause),
         9 => StoreError::Read(cause),
         10 => StoreError::TooLarge { limit: number },
         _ => return Err(DecodeError::OutOfRange),

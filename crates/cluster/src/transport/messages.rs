@@ -13,7 +13,7 @@ use openraft::raft::{
 };
 
 use crate::raft::{
-    codec::{self, EncodedEntry, encoded, put_log_id, put_vote, take_cast_vote, take_log_id},
+    codec::{self, EncodedEntry, encoded, put_log_id, put_vote, take_log_id, take_required_vote},
     raft_types::{LogId, Types},
 };
 
@@ -26,17 +26,17 @@ pub(crate) const APPEND: u8 = 2;
 pub(crate) const VOTE: u8 = 3;
 pub(crate) const PRE_VOTE: u8 = 4;
 pub(crate) const TRANSFER: u8 = 5;
-pub(crate) const SNAPSHOT_PIECE: u8 = 6;
+pub(crate) const SNAPSHOT_CHUNK: u8 = 6;
 pub(crate) const SNAPSHOT_END: u8 = 7;
 pub(crate) const SNAPSHOT_OFFER: u8 = 8;
 pub(crate) const WRITE: u8 = 16;
 pub(crate) const RESTORE: u8 = 17;
 pub(crate) const READ_INDEX: u8 = 18;
-pub(crate) const WHO: u8 = 19;
+pub(crate) const NODE_STATUS: u8 = 19;
 pub(crate) const CHANGE_MEMBERS: u8 = 20;
-pub(crate) const HOLDS_ENTRY: u8 = 22;
+pub(crate) const HAS_ENTRY: u8 = 22;
 // Version 2 sends these two in place of `CHANGE_MEMBERS` and `WRITE` for some requests.
-pub(crate) const LEAD: u8 = 21;
+pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
 
 /// `known_end` is the recipient's log end as the sender knows it (`log_ends.rs`). It comes last, because version 2 does not send it.
@@ -44,17 +44,17 @@ pub(crate) fn encode_append(
     request: &AppendEntriesRequest<Types>,
     known_end: Option<LogId>,
 ) -> Bytes {
-    let mut heads = Vec::with_capacity(256);
-    put_vote(&mut heads, Some(&request.vote));
-    put_log_id(&mut heads, request.prev_log_id.as_ref());
-    put_log_id(&mut heads, request.leader_commit.as_ref());
-    heads.put_varint(request.entries.len() as u64);
-    request.entries.iter().for_each(|entry| codec::put_entry(&mut heads, entry));
-    put_log_id(&mut heads, known_end.as_ref());
+    let mut headers = Vec::with_capacity(256);
+    put_vote(&mut headers, Some(&request.vote));
+    put_log_id(&mut headers, request.prev_log_id.as_ref());
+    put_log_id(&mut headers, request.leader_commit.as_ref());
+    headers.put_varint(request.entries.len() as u64);
+    request.entries.iter().for_each(|entry| codec::put_entry(&mut headers, entry));
+    put_log_id(&mut headers, known_end.as_ref());
     let values = request.entries.iter().flat_map(codec::values);
     let mut out =
-        Vec::with_capacity(heads.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
-    out.put_bytes(&heads);
+        Vec::with_capacity(headers.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
+    out.put_bytes(&headers);
     values.for_each(|value| out.extend_from_slice(value));
     out.into()
 }
@@ -63,14 +63,14 @@ pub(crate) fn decode_append(
     body: &Bytes,
 ) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
     let mut rest = &body[..];
-    let heads = &mut rest.take_bytes()?;
+    let headers = &mut rest.take_bytes()?;
     let mut values = body.slice_ref(rest);
-    let vote = take_cast_vote(heads)?;
-    let (prev_log_id, leader_commit) = (take_log_id(heads)?, take_log_id(heads)?);
+    let vote = take_required_vote(headers)?;
+    let (prev_log_id, leader_commit) = (take_log_id(headers)?, take_log_id(headers)?);
     let first = prev_log_id.map_or(0, |id| id.index + 1);
-    let count = heads.take_varint()?;
+    let count = headers.take_varint()?;
     let entries = (first..first.saturating_add(count))
-        .map(|index| EncodedEntry::take(heads, index)?.decode(&mut values));
+        .map(|index| EncodedEntry::take(headers, index)?.decode(&mut values));
     Ok((
         AppendEntriesRequest {
             vote,
@@ -78,12 +78,12 @@ pub(crate) fn decode_append(
             entries: entries.collect::<Result<_, _>>()?,
             leader_commit,
         },
-        take_log_id(heads).ok().flatten(),
+        take_log_id(headers).ok().flatten(),
     ))
 }
 
-pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
-    encoded(|out| match answer {
+pub(crate) fn encode_append_reply(reply: &AppendEntriesResponse<Types>) -> Bytes {
+    encoded(|out| match reply {
         AppendEntriesResponse::Success => out.push(0),
         AppendEntriesResponse::PartialSuccess(id) => {
             out.push(1);
@@ -97,14 +97,14 @@ pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
     })
 }
 
-pub(crate) fn decode_appended(
+pub(crate) fn decode_append_reply(
     mut body: &[u8],
 ) -> Result<AppendEntriesResponse<Types>, DecodeError> {
     match body.take_u8()? {
         0 => Ok(AppendEntriesResponse::Success),
         1 => Ok(AppendEntriesResponse::PartialSuccess(take_log_id(&mut body)?)),
         2 => Ok(AppendEntriesResponse::Conflict),
-        3 => Ok(AppendEntriesResponse::HigherVote(take_cast_vote(&mut body)?)),
+        3 => Ok(AppendEntriesResponse::HigherVote(take_required_vote(&mut body)?)),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -121,24 +121,24 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>
 pub(crate) fn decode_vote(
     mut body: &[u8],
 ) -> Result<(VoteRequest<Types>, Option<LogId>), DecodeError> {
-    let (vote, last_log_id) = (take_cast_vote(&mut body)?, take_log_id(&mut body)?);
+    let (vote, last_log_id) = (take_required_vote(&mut body)?, take_log_id(&mut body)?);
     Ok((
         VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 },
         take_log_id(&mut body).ok().flatten(),
     ))
 }
 
-pub(crate) fn encode_voted(answer: &VoteResponse<Types>) -> Bytes {
+pub(crate) fn encode_vote_reply(reply: &VoteResponse<Types>) -> Bytes {
     encoded(|out| {
-        put_vote(out, Some(&answer.vote));
-        put_log_id(out, answer.last_log_id.as_ref());
-        out.push(u8::from(answer.vote_granted));
+        put_vote(out, Some(&reply.vote));
+        put_log_id(out, reply.last_log_id.as_ref());
+        out.push(u8::from(reply.vote_granted));
     })
 }
 
-pub(crate) fn decode_voted(mut body: &[u8]) -> Result<VoteResponse<Types>, DecodeError> {
+pub(crate) fn decode_vote_reply(mut body: &[u8]) -> Result<VoteResponse<Types>, DecodeError> {
     Ok(VoteResponse {
-        vote: take_cast_vote(&mut body)?,
+        vote: take_required_vote(&mut body)?,
         last_log_id: take_log_id(&mut body)?,
         vote_granted: body.take_u8()? != 0,
     })
@@ -156,7 +156,7 @@ pub(crate) fn decode_transfer(
     mut body: &[u8],
 ) -> Result<TransferLeaderRequest<Types>, DecodeError> {
     Ok(TransferLeaderRequest::new(
-        take_cast_vote(&mut body)?,
+        take_required_vote(&mut body)?,
         body.take_varint()?,
         take_log_id(&mut body)?,
     ))

@@ -1,10 +1,10 @@
 //! Communication between nodes: peer connections, their authentication, and the encoding and handling of messages.
 
-mod answering;
 pub(crate) mod batch_codec;
 pub(crate) mod handshake;
-pub(crate) mod link;
 pub(crate) mod messages;
 pub(crate) mod network;
 mod parts_codec;
+pub(crate) mod peer_connection;
 pub(crate) mod peers;
+mod request_handler;

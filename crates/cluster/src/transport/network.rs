@@ -17,9 +17,9 @@ use openraft::{
 use tokio::time::timeout;
 
 use super::{
-    link::CallError,
     messages::{self, APPEND, PRE_VOTE, TRANSFER, VOTE},
-    peers::{Peers, Purpose},
+    peer_connection::CallError,
+    peers::{ConnectionPurpose, Peers},
 };
 use crate::{
     membership::log_ends::LogEnds,
@@ -40,41 +40,41 @@ pub(crate) struct Network {
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Connection;
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, id: u64, node: &BasicNode) -> Connection {
-        Connection { network: self.clone(), failed_copies: 0, id, url: node.addr.clone() }
+    async fn new_client(&mut self, id: u64, node: &BasicNode) -> RaftClient {
+        RaftClient { network: self.clone(), snapshot_failures: 0, id, url: node.addr.clone() }
     }
 }
 
 /// The way to one node.
-pub(crate) struct Connection {
+pub(crate) struct RaftClient {
     network: Network,
     /// Tries to send the node a copy that failed in a row.
-    failed_copies: u32,
+    snapshot_failures: u32,
     id: u64,
     url: String,
 }
 
-fn failed(error: CallError) -> RPCError<Types> {
+fn to_rpc_error(error: CallError) -> RPCError<Types> {
     match error {
         CallError::Rejected(_) => RPCError::Network(NetworkError::new(&error)),
         CallError::NotSent(_) | CallError::Lost => RPCError::Unreachable(Unreachable::new(&error)),
     }
 }
 
-fn garbled(error: DecodeError) -> RPCError<Types> {
+fn invalid_reply(error: DecodeError) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(&error))
 }
 
-impl Connection {
+impl RaftClient {
     /// Sends a small request. Raft enforces the timeouts of these itself.
     async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
         self.network
             .peers
-            .call(self.id, &self.url, Purpose::Control, kind, body)
+            .call(self.id, &self.url, ConnectionPurpose::Control, kind, body)
             .await
-            .map_err(failed)
+            .map_err(to_rpc_error)
     }
 
     async fn request_vote(
@@ -82,12 +82,12 @@ impl Connection {
         kind: u8,
         request: &VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let body = messages::encode_vote(request, self.network.log_ends.of(self.id));
-        messages::decode_voted(&self.call(kind, body).await?).map_err(garbled)
+        let body = messages::encode_vote(request, self.network.log_ends.get(self.id));
+        messages::decode_vote_reply(&self.call(kind, body).await?).map_err(invalid_reply)
     }
 }
 
-impl RaftNetworkV2<Types> for Connection {
+impl RaftNetworkV2<Types> for RaftClient {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -98,24 +98,24 @@ impl RaftNetworkV2<Types> for Connection {
         let Network { peers, log, log_ends, .. } = &self.network;
         // The library reads the commit index after it has checked its term, so it may be that of a later one.
         if log.term() > request.vote.leader_id.term {
-            return Err(failed(CallError::NotSent("this node's term is over".into())));
+            return Err(to_rpc_error(CallError::NotSent("this node's term is over".into())));
         }
-        let body = messages::encode_append(&request, log_ends.of(self.id));
-        let answer = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
+        let body = messages::encode_append(&request, log_ends.get(self.id));
+        let reply = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
             timeout(option.hard_ttl(), self.call(APPEND, body))
                 .await
-                .map_err(|_| failed(CallError::Lost))??
+                .map_err(|_| to_rpc_error(CallError::Lost))??
         } else {
             // A node that is gone is found out by its silence. Raft purges nothing that a call under way may need, so that has to end.
             tokio::select! {
                 biased;
-                () = log.followers().given_up(request.prev_log_id) => return Err(failed(CallError::Lost)),
-                answer = peers.call(self.id, &self.url, Purpose::Entries, APPEND, body) => answer.map_err(failed)?,
+                () = log.followers().wait_until_discarded(request.prev_log_id) => return Err(to_rpc_error(CallError::Lost)),
+                reply = peers.call(self.id, &self.url, ConnectionPurpose::Entries, APPEND, body) => reply.map_err(to_rpc_error)?,
             }
         };
-        let answer = messages::decode_appended(&answer).map_err(garbled)?;
-        if matches!(answer, AppendEntriesResponse::Success) {
-            log.followers().accepted(self.id, &request);
+        let reply = messages::decode_append_reply(&reply).map_err(invalid_reply)?;
+        if matches!(reply, AppendEntriesResponse::Success) {
+            log.followers().record_accepted(self.id, &request);
             log_ends.raise(
                 self.id,
                 request
@@ -126,7 +126,7 @@ impl RaftNetworkV2<Types> for Connection {
                     .min(request.leader_commit),
             );
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     async fn vote(
@@ -153,10 +153,10 @@ impl RaftNetworkV2<Types> for Connection {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let Network { peers, snapshots, log, .. } = &self.network;
-        let to =
-            Recipient { peers, id: self.id, url: &self.url, failures: &mut self.failed_copies };
+        let recipient =
+            Recipient { peers, id: self.id, url: &self.url, failures: &mut self.snapshot_failures };
         tokio::select! {
-            sent = snapshots.send(vote, snapshot.meta.last_log_id, log, to) => {
+            sent = snapshots.send(vote, snapshot.meta.last_log_id, log, recipient) => {
                 sent.map(SnapshotResponse::new).map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
             }
             closed = cancel => Err(StreamingError::Closed(closed)),

@@ -11,27 +11,27 @@ use crate::raft::codec::text;
 pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
 /// Bytes that are read from the front. Values stay slices of them.
-pub(crate) struct Body<'a> {
-    all: &'a Bytes,
+pub(crate) struct BodyReader<'a> {
+    bytes: &'a Bytes,
     pub(crate) rest: &'a [u8],
 }
 
-impl<'a> Body<'a> {
-    pub(crate) fn new(all: &'a Bytes) -> Self {
-        Self { all, rest: all }
+impl<'a> BodyReader<'a> {
+    pub(crate) fn new(bytes: &'a Bytes) -> Self {
+        Self { bytes, rest: bytes }
     }
 
-    pub(crate) fn text(&mut self) -> Decoded<&'a str> {
+    pub(crate) fn string(&mut self) -> Decoded<&'a str> {
         text(self.rest.take_bytes()?)
     }
 
-    pub(crate) fn number(&mut self) -> Decoded<u64> {
+    pub(crate) fn varint(&mut self) -> Decoded<u64> {
         self.rest.take_varint()
     }
 
     /// A number that counts or places something in memory.
     pub(crate) fn size(&mut self) -> Decoded<usize> {
-        usize::try_from(self.number()?).map_err(|_| DecodeError::OutOfRange)
+        usize::try_from(self.varint()?).map_err(|_| DecodeError::OutOfRange)
     }
 
     pub(crate) fn tag(&mut self) -> Decoded<u8> {
@@ -47,19 +47,19 @@ impl<'a> Body<'a> {
     }
 
     pub(crate) fn value(&mut self) -> Decoded<Value> {
-        let media_type = match self.text()? {
+        let media_type = match self.string()? {
             "" => None,
-            named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
+            name => Some(MediaType::new(name).map_err(|_| DecodeError::OutOfRange)?),
         };
-        Ok(Value::from_stored(self.all.slice_ref(self.rest.take_bytes()?), media_type))
+        Ok(Value::from_stored(self.bytes.slice_ref(self.rest.take_bytes()?), media_type))
     }
 
     pub(crate) fn list<T>(
         &mut self,
-        mut take: impl FnMut(&mut Self) -> Decoded<T>,
+        mut read_item: impl FnMut(&mut Self) -> Decoded<T>,
     ) -> Decoded<Vec<T>> {
-        let count = self.number()?;
-        (0..count).map(|_| take(self)).collect()
+        let count = self.varint()?;
+        (0..count).map(|_| read_item(self)).collect()
     }
 }
 
@@ -76,30 +76,30 @@ pub(crate) fn put_optional_header(out: &mut Vec<u8>, header: Option<&Header>) {
     }
 }
 
-pub(crate) fn take_optional_header(body: &mut Body<'_>) -> Decoded<Option<Header>> {
+pub(crate) fn take_optional_header(body: &mut BodyReader<'_>) -> Decoded<Option<Header>> {
     if body.tag()? == 0 { Ok(None) } else { body.header().map(Some) }
 }
 
 /// A time to live, or none.
-pub(crate) fn take_ttl(body: &mut Body<'_>) -> Decoded<Option<Ttl>> {
-    let ttl = Some(body.number()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
+pub(crate) fn take_ttl(body: &mut BodyReader<'_>) -> Decoded<Option<Ttl>> {
+    let ttl = Some(body.varint()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
     ttl.map_err(|_| DecodeError::OutOfRange)
 }
 
 pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max }: &Patch) {
     match edit {
         Edit::Keep => out.push(0),
-        Edit::Increment(by) => {
+        Edit::Increment(delta) => {
             out.push(1);
-            out.extend_from_slice(&by.to_le_bytes());
+            out.extend_from_slice(&delta.to_le_bytes());
         }
         Edit::Merge(patch) => {
             out.push(2);
             out.put_bytes(patch.as_bytes());
         }
-        Edit::IncrementFor { by, initial_ttl } => {
+        Edit::IncrementFor { by: delta, initial_ttl } => {
             out.push(3);
-            out.extend_from_slice(&by.to_le_bytes());
+            out.extend_from_slice(&delta.to_le_bytes());
             out.put_varint(initial_ttl.code());
         }
     }
@@ -113,11 +113,11 @@ pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
     out.put_varint(*value_bytes_max as u64);
 }
 
-pub(crate) fn take_patch(body: &mut Body<'_>) -> Decoded<Patch> {
+pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> Decoded<Patch> {
     let edit = match body.tag()? {
         0 => Edit::Keep,
         1 => Edit::Increment(i64::from_le_bytes(body.rest.take_array()?)),
-        2 => Edit::Merge(body.text()?.to_owned()),
+        2 => Edit::Merge(body.string()?.to_owned()),
         3 => Edit::IncrementFor {
             by: i64::from_le_bytes(body.rest.take_array()?),
             initial_ttl: take_ttl(body)?.ok_or(DecodeError::OutOfRange)?,
@@ -132,7 +132,7 @@ pub(crate) fn take_patch(body: &mut Body<'_>) -> Decoded<Patch> {
     Ok(Patch { edit, expiry, value_bytes_max: body.size()? })
 }
 
-pub(crate) fn put_unfit(out: &mut Vec<u8>, reason: Unfit) {
+pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: Unfit) {
     let (tag, bytes) = match reason {
         Unfit::Absent => (0, 0),
         Unfit::NotJson => (1, 0),
@@ -144,7 +144,7 @@ pub(crate) fn put_unfit(out: &mut Vec<u8>, reason: Unfit) {
     out.put_varint(bytes);
 }
 
-pub(crate) fn take_unfit(body: &mut Body<'_>) -> Decoded<Unfit> {
+pub(crate) fn take_patch_conflict(body: &mut BodyReader<'_>) -> Decoded<Unfit> {
     let (tag, bytes) = (body.tag()?, body.size()?);
     Ok(match tag {
         0 => Unfit::Absent,

@@ -16,19 +16,19 @@ use tokio::time::timeout;
 
 use super::{
     handshake::{self, Secrets},
-    link::{BoxStream, CallError, Endpoint, Link},
-    messages::WHO,
+    messages::NODE_STATUS,
+    peer_connection::{BoxStream, CallError, Endpoint, PeerConnection},
 };
-use crate::health::introduction::Introduction;
+use crate::health::node_status::NodeStatus;
 
 /// Connects to the node at a URL.
 pub type Connect = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxStream>> + Send + Sync>;
 
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a link is for. A large body on one holds up nothing on another. The numbers go over the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Purpose {
+pub(crate) enum ConnectionPurpose {
     /// Votes, heartbeats and questions.
     Control = 0,
     Entries = 1,
@@ -38,16 +38,16 @@ pub(crate) enum Purpose {
 }
 
 /// A dialled link. The lock is held while it is dialled.
-type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
+type ConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<PeerConnection>>>>;
 
 #[derive(Default)]
-struct Peer {
+struct PeerState {
     /// Where it answered last. Raft keeps the address that it had when a leadership began.
     address: Option<String>,
     /// Why it can't be dialled at its address in the membership.
     dial_error: Option<String>,
     /// The links that it dialled.
-    accepted: Vec<Arc<Link>>,
+    inbound: Vec<Arc<PeerConnection>>,
 }
 
 pub(crate) struct Peers {
@@ -57,8 +57,8 @@ pub(crate) struct Peers {
     connect: Connect,
     connect_timeout: Duration,
     pub(crate) endpoint: Arc<Endpoint>,
-    dialled: Mutex<HashMap<(String, Purpose), Slot>>,
-    known: Mutex<HashMap<u64, Peer>>,
+    outbound: Mutex<HashMap<(String, ConnectionPurpose), ConnectionSlot>>,
+    known: Mutex<HashMap<u64, PeerState>>,
     last_warning: Mutex<Option<Instant>>,
 }
 
@@ -69,14 +69,14 @@ impl Peers {
         connect: Connect,
         connect_timeout: Duration,
     ) -> Self {
-        let (dialled, known, last_warning) = Default::default();
+        let (outbound, known, last_warning) = Default::default();
         Self {
             id,
             secrets,
             connect,
             connect_timeout,
             endpoint: Arc::default(),
-            dialled,
+            outbound,
             known,
             last_warning,
         }
@@ -87,7 +87,7 @@ impl Peers {
         &self,
         id: u64,
         url: &str,
-        purpose: Purpose,
+        purpose: ConnectionPurpose,
         kind: u8,
         body: Bytes,
     ) -> Result<Bytes, CallError> {
@@ -95,30 +95,30 @@ impl Peers {
     }
 
     /// The introduction of the node at a URL, whichever it is.
-    pub(crate) async fn identify(&self, url: &str) -> Result<Introduction, String> {
-        introduce(self.dial(url, Purpose::Control).await)
+    pub(crate) async fn identify(&self, url: &str) -> Result<NodeStatus, String> {
+        fetch_status(self.dial(url, ConnectionPurpose::Control).await)
             .await
             .map_err(|error| format!("{url}: {error}"))
     }
 
     /// The introduction of a member.
-    pub(crate) async fn poll(&self, id: u64, url: &str) -> Result<Introduction, CallError> {
-        introduce(self.route(id, url, Purpose::Control).await).await
+    pub(crate) async fn poll(&self, id: u64, url: &str) -> Result<NodeStatus, CallError> {
+        fetch_status(self.route(id, url, ConnectionPurpose::Control).await).await
     }
 
     /// The id of the node at a URL, if a connection to that URL is open.
     pub(crate) fn node_at(&self, url: &str) -> Option<u64> {
-        self.open_link(url, Purpose::Control).map(|link| link.peer)
+        self.open_outbound(url, ConnectionPurpose::Control).map(|connection| connection.peer)
     }
 
     /// Finds out whether a member can be dialled at its URL, and else looks for it at `other_urls`.
     pub(crate) async fn locate(&self, id: u64, url: &str, other_urls: &[String]) {
-        let dial_error = self.dial_node(id, url, Purpose::Control).await.err();
+        let dial_error = self.dial_node(id, url, ConnectionPurpose::Control).await.err();
         let mut address = url;
         if dial_error.is_some() && !mutant::is("ignores-new-addresses") {
             let found =
                 join_all(other_urls.iter().filter(|other| *other != url).map(async |url| {
-                    self.dial_node(id, url, Purpose::Control).await.ok().map(|_| url)
+                    self.dial_node(id, url, ConnectionPurpose::Control).await.ok().map(|_| url)
                 }));
             address = found.await.into_iter().flatten().next().map_or(url, String::as_str);
         }
@@ -136,10 +136,10 @@ impl Peers {
     }
 
     /// Opens a link of each purpose to a member that can't dial this node.
-    pub(crate) async fn offer_links(&self, id: u64, url: &str) {
+    pub(crate) async fn offer_connections(&self, id: u64, url: &str) {
         let url = self.address(id, url);
         join_all(
-            [Purpose::Entries, Purpose::Snapshots, Purpose::Writes]
+            [ConnectionPurpose::Entries, ConnectionPurpose::Snapshots, ConnectionPurpose::Writes]
                 .map(|purpose| self.dial(&url, purpose)),
         )
         .await;
@@ -147,23 +147,32 @@ impl Peers {
 
     /// Serves a connection that another node dialled, until it ends.
     pub(crate) async fn accept(self: Arc<Self>, mut stream: BoxStream) {
-        let greeted = timeout(
+        let handshake_result = timeout(
             self.connect_timeout * 2,
-            handshake::answer(&mut stream, self.id, &self.secrets),
+            handshake::respond(&mut stream, self.id, &self.secrets),
         )
         .await;
-        match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        match handshake_result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(id) => {
-                let link = Arc::new(Link::start(stream, id, None, Arc::clone(&self.endpoint)));
-                self.known.lock().entry(id).or_default().accepted.push(Arc::clone(&link));
-                link.ended().await;
-                self.known.lock().entry(id).or_default().accepted.retain(|link| !link.has_ended());
+                let connection =
+                    Arc::new(PeerConnection::start(stream, id, None, Arc::clone(&self.endpoint)));
+                self.known.lock().entry(id).or_default().inbound.push(Arc::clone(&connection));
+                connection.closed().await;
+                self.known
+                    .lock()
+                    .entry(id)
+                    .or_default()
+                    .inbound
+                    .retain(|connection| !connection.is_closed());
             }
             // The caller gave up, and logs why.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
             // It tries again and again.
             Err(error)
-                if self.last_warning.lock().is_none_or(|last| last.elapsed() > WARN_EVERY) =>
+                if self
+                    .last_warning
+                    .lock()
+                    .is_none_or(|last| last.elapsed() > WARNING_INTERVAL) =>
             {
                 *self.last_warning.lock() = Some(Instant::now());
                 tracing::warn!(%error, "a connection that another node began was refused");
@@ -174,33 +183,40 @@ impl Peers {
 
     /// Prefers a connection that this node dials, because any process with a copy of a member's directory can connect under its id. If the
     /// member cannot be dialled, its own connections are used, and its control connection stands in for a missing one.
-    async fn route(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
+    async fn route(
+        &self,
+        id: u64,
+        url: &str,
+        purpose: ConnectionPurpose,
+    ) -> Result<Arc<PeerConnection>, CallError> {
         let url = self.address(id, url);
-        let accepted =
-            || self.accepted(id, purpose).or_else(|| self.accepted(id, Purpose::Control));
+        let inbound =
+            || self.inbound(id, purpose).or_else(|| self.inbound(id, ConnectionPurpose::Control));
         match self
-            .open_link(&url, purpose)
-            .filter(|link| link.peer == id)
-            .or_else(|| self.dial_error(id).and_then(|_| accepted()))
+            .open_outbound(&url, purpose)
+            .filter(|connection| connection.peer == id)
+            .or_else(|| self.dial_error(id).and_then(|_| inbound()))
         {
-            Some(link) => Ok(link),
-            None => {
-                self.dial_node(id, &url, purpose).await.or_else(|error| accepted().ok_or(error))
-            }
+            Some(connection) => Ok(connection),
+            None => self.dial_node(id, &url, purpose).await.or_else(|error| inbound().ok_or(error)),
         }
     }
 
-    fn open_link(&self, url: &str, purpose: Purpose) -> Option<Arc<Link>> {
-        self.slot(url, purpose).try_lock().ok()?.clone().filter(|link| !link.has_ended())
+    fn open_outbound(&self, url: &str, purpose: ConnectionPurpose) -> Option<Arc<PeerConnection>> {
+        self.slot(url, purpose)
+            .try_lock()
+            .ok()?
+            .clone()
+            .filter(|connection| !connection.is_closed())
     }
 
-    fn accepted(&self, id: u64, purpose: Purpose) -> Option<Arc<Link>> {
+    fn inbound(&self, id: u64, purpose: ConnectionPurpose) -> Option<Arc<PeerConnection>> {
         let known = self.known.lock();
-        let mut links = known.get(&id)?.accepted.iter().rev();
-        links
-            .find(|link| {
-                link.offered_for() == Some(purpose as u8)
-                    && !link.has_ended()
+        let mut connections = known.get(&id)?.inbound.iter().rev();
+        connections
+            .find(|connection| {
+                connection.offered_for() == Some(purpose as u8)
+                    && !connection.is_closed()
                     && !mutant::is("ignores-new-addresses")
             })
             .cloned()
@@ -214,35 +230,40 @@ impl Peers {
             .unwrap_or_else(|| url.to_owned())
     }
 
-    fn slot(&self, url: &str, purpose: Purpose) -> Slot {
-        Arc::clone(self.dialled.lock().entry((url.to_owned(), purpose)).or_default())
+    fn slot(&self, url: &str, purpose: ConnectionPurpose) -> ConnectionSlot {
+        Arc::clone(self.outbound.lock().entry((url.to_owned(), purpose)).or_default())
     }
 
     async fn dial_node(
         &self,
         id: u64,
         url: &str,
-        purpose: Purpose,
-    ) -> Result<Arc<Link>, CallError> {
-        let link = self.dial(url, purpose).await?;
-        if link.peer == id {
-            Ok(link)
+        purpose: ConnectionPurpose,
+    ) -> Result<Arc<PeerConnection>, CallError> {
+        let connection = self.dial(url, purpose).await?;
+        if connection.peer == id {
+            Ok(connection)
         } else {
-            Err(CallError::NotSent(format!("another node, {:016x}, is at {url}", link.peer)))
+            Err(CallError::NotSent(format!("another node, {:016x}, is at {url}", connection.peer)))
         }
     }
 
-    async fn dial(&self, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
+    async fn dial(
+        &self,
+        url: &str,
+        purpose: ConnectionPurpose,
+    ) -> Result<Arc<PeerConnection>, CallError> {
         let slot = self.slot(url, purpose);
         let connect = async {
             let mut slot = slot.lock().await;
-            if let Some(link) = slot.as_ref().filter(|link| !link.has_ended()) {
-                return Ok(Arc::clone(link));
+            if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed()) {
+                return Ok(Arc::clone(connection));
             }
             let mut stream = (self.connect)(url.to_owned()).await?;
-            let id = handshake::call(&mut stream, self.id, &self.secrets).await?;
-            let link = Link::start(stream, id, Some(purpose as u8), Arc::clone(&self.endpoint));
-            Ok(Arc::clone(slot.insert(Arc::new(link))))
+            let id = handshake::initiate(&mut stream, self.id, &self.secrets).await?;
+            let connection =
+                PeerConnection::start(stream, id, Some(purpose as u8), Arc::clone(&self.endpoint));
+            Ok(Arc::clone(slot.insert(Arc::new(connection))))
         };
         let connected = timeout(self.connect_timeout, connect)
             .await
@@ -251,9 +272,11 @@ impl Peers {
     }
 }
 
-async fn introduce(link: Result<Arc<Link>, CallError>) -> Result<Introduction, CallError> {
-    let body = link?.call(WHO, Bytes::new()).await?;
-    Introduction::decode(&body).map_err(|error| {
+async fn fetch_status(
+    connection: Result<Arc<PeerConnection>, CallError>,
+) -> Result<NodeStatus, CallError> {
+    let body = connection?.call(NODE_STATUS, Bytes::new()).await?;
+    NodeStatus::decode(&body).map_err(|error| {
         CallError::Rejected(format!("its version is too old, or its response is invalid: {error}"))
     })
 }

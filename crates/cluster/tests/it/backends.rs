@@ -1,14 +1,14 @@
 //! Runs the conformance suite against a cluster.
 
-use kvstore_conformance::{suite, unproven_of_stores};
+use kvstore_conformance::{run_suite, unproven_store_clauses};
 
-use crate::cluster::ClusterOf;
+use crate::cluster::ClusterFixture;
 
 #[test]
 fn a_cluster_conforms_through_any_node() {
-    let report = suite(&|| ClusterOf::fixture(None));
+    let report = run_suite(&|| ClusterFixture::fixture(None));
     assert_eq!(
-        unproven_of_stores(&report),
+        unproven_store_clauses(&report),
         Vec::<&str>::new(),
         "clauses that no passed case cites"
     );

@@ -14,7 +14,7 @@ use std::{
 use async_trait::async_trait;
 use kvstore_cluster::{Accept, BoxStream, Connect, Membership, open_cluster_with_timeout};
 use kvstore_conformance::{
-    Fixture, START, Stop,
+    CaseError, Fixture, START,
     data_dirs::{config, copy_dir},
 };
 use kvstore_embedded::{EmbeddedConfig, open_embedded};
@@ -28,7 +28,7 @@ use kvstore_types::{
 use tempfile::TempDir;
 use tokio::sync::Mutex as AsyncMutex;
 
-use crate::rig::{Rig, until};
+use crate::cluster_harness::{ClusterHarness, until};
 
 pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
 
@@ -37,9 +37,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The way from node to node.
 #[derive(Clone, Default)]
-pub(crate) struct Pipes(Arc<Mutex<HashMap<String, Accept>>>);
+pub(crate) struct PipeNetwork(Arc<Mutex<HashMap<String, Accept>>>);
 
-impl Pipes {
+impl PipeNetwork {
     pub(crate) fn listen(&self, url: &str, accept: Accept) {
         self.0.lock().expect("no panic").insert(url.to_owned(), accept);
     }
@@ -59,7 +59,7 @@ impl Pipes {
 }
 
 /// One clock for all nodes.
-pub(crate) fn all(clock: &Arc<ManualClock>) -> [Arc<dyn Clock>; 3] {
+pub(crate) fn shared_clocks(clock: &Arc<ManualClock>) -> [Arc<dyn Clock>; 3] {
     [0; 3].map(|_| Arc::clone(clock) as _)
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn data_dir(root: &Path, node: usize) -> PathBuf {
 pub(crate) fn open_node(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
-    pipes: &Pipes,
+    pipes: &PipeNetwork,
     connect: Connect,
     url: &str,
 ) -> Result<Arc<dyn Store>, OpenError> {
@@ -84,7 +84,7 @@ pub(crate) fn open_node(
         nodes: NODES.map(str::to_owned).to_vec(),
         secret: "of all three".into(),
         secret_also: None,
-        objection: None,
+        bootstrap_blocker: None,
         listener_problem: None,
         connect,
     };
@@ -99,8 +99,8 @@ impl Cluster {
         root: &Path,
         clocks: [Arc<dyn Clock>; 3],
         reclaim_every: Option<Duration>,
-    ) -> Result<Self, Stop> {
-        let pipes = Pipes::default();
+    ) -> Result<Self, CaseError> {
+        let pipes = PipeNetwork::default();
         let mut nodes = Vec::new();
         for (node, (url, clock)) in NODES.into_iter().zip(clocks).enumerate() {
             let config = EmbeddedConfig {
@@ -117,31 +117,31 @@ impl Cluster {
                     .await?
                     {
                         Err(OpenError::InUse(_)) => kvstore_testkit::pause().await,
-                        opened => return Ok::<_, Stop>(opened?),
+                        opened => return Ok::<_, CaseError>(opened?),
                     }
                 }
             });
             nodes.push(opened.await.map_err(|_| {
-                Stop::Failed("a node's directory is still in use after 30 seconds".into())
+                CaseError::Failed("a node's directory is still in use after 30 seconds".into())
             })??);
         }
         let cluster = Self { nodes };
         let key = Key::new("none").expect("a key");
         for node in &cluster.nodes {
-            let serves = async {
+            let wait_for_read = async {
                 while node.read(&key, Projection::Header, Consistency::Linearizable).await.is_err()
                 {
                     kvstore_testkit::pause().await;
                 }
             };
-            tokio::time::timeout(Duration::from_secs(30), serves)
+            tokio::time::timeout(Duration::from_secs(30), wait_for_read)
                 .await
-                .map_err(|_| Stop::Failed("a node does not serve".into()))?;
+                .map_err(|_| CaseError::Failed("a node does not serve".into()))?;
         }
         Ok(cluster)
     }
 
-    async fn shutdown(self) -> Result<(), Stop> {
+    async fn shutdown(self) -> Result<(), CaseError> {
         for node in self.nodes {
             node.shutdown().await?;
         }
@@ -158,10 +158,10 @@ pub(crate) fn put(key: &str, value: &str) -> Arc<WriteBatch> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_node_takes_all_nodes_have() {
+async fn write_to_any_node_is_readable_on_all_nodes() {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
-    let cluster = Cluster::open(dir.path(), all(&clock), None).await.expect("a cluster");
+    let cluster = Cluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
     for (number, node) in cluster.nodes.iter().enumerate() {
         let key = format!("k{number}");
         let outcome = node.write(put(&key, "v")).await.expect("a write");
@@ -181,33 +181,33 @@ async fn what_one_node_takes_all_nodes_have() {
 /// The clock of a machine that somebody set wrong.
 struct WrongClock {
     ahead: i64,
-    counted: SystemClock,
+    inner: SystemClock,
 }
 
 impl WrongClock {
     fn by_hours(hours: i64) -> Arc<dyn Clock> {
-        let (ahead, counted) = (hours * 3_600_000_000, SystemClock::default());
-        counted.correct(ahead);
-        Arc::new(Self { ahead, counted })
+        let (ahead, inner) = (hours * 3_600_000_000, SystemClock::default());
+        inner.correct(ahead);
+        Arc::new(Self { ahead, inner })
     }
 }
 
 impl Clock for WrongClock {
     fn now(&self) -> Timestamp {
-        self.counted.now()
+        self.inner.now()
     }
 
     fn wall(&self) -> Timestamp {
-        Timestamp::from_micros(self.counted.wall().as_micros() + self.ahead)
+        Timestamp::from_micros(self.inner.wall().as_micros() + self.ahead)
     }
 
     fn correct(&self, micros: i64) {
-        self.counted.correct(micros);
+        self.inner.correct(micros);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
+async fn leader_with_wrong_clock_does_not_expire_entries() {
     let dir = TempDir::new().expect("a directory");
     let mut nodes = Cluster::open(dir.path(), [0, 48, -48].map(WrongClock::by_hours), None)
         .await
@@ -221,7 +221,7 @@ async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
     let lease =
         Arc::new(WriteBatch::one(Item { key: key.clone(), mutation, condition: None }, None));
     nodes.first().expect("a node").write(lease).await.expect("a write");
-    let leads = |node: &Arc<dyn Store>| {
+    let is_leader = |node: &Arc<dyn Store>| {
         node.status().cluster.is_some_and(|cluster| {
             cluster.nodes.first().is_some_and(|own| own.role == MemberRole::Leader)
         })
@@ -231,17 +231,17 @@ async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
             "the nodes with wrong clocks say so",
             Duration::from_secs(30),
             || {
-                let tells = |node: &Arc<dyn Store>| {
+                let reports_problem = |node: &Arc<dyn Store>| {
                     node.status()
                         .problem
                         .is_some_and(|problem| problem.contains("the clock of this machine"))
                 };
-                Ok(nodes.iter().map(tells).eq([false, true, true]))
+                Ok(nodes.iter().map(reports_problem).eq([false, true, true]))
             },
         )
     })
     .expect("a word on it");
-    let leader = nodes.iter().position(leads).expect("a leader");
+    let leader = nodes.iter().position(is_leader).expect("a leader");
     nodes.remove(leader).shutdown().await.expect("stopped");
     for node in &nodes {
         let entry =
@@ -255,28 +255,31 @@ async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
 
 /// The first leader's clock counted alone, and hid the entries of a day at all nodes.
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_restart_of_all_nodes_a_wrong_clock_does_not_decide() {
-    let mut rig = Rig::three().await;
+async fn wrong_clock_does_not_set_cluster_time_after_full_restart() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
     let (wrong, mutation) = (
-        rig.leader().await,
+        harness.leader().await,
         Mutation::Put { value: b"held".to_vec().into(), ttl: Ttl::from_seconds(86_400).ok() },
     );
     let [behind, other] = [(wrong + 1) % 3, (wrong + 2) % 3];
-    rig.stop(behind).await;
+    harness.stop(behind).await;
     let lease = Arc::new(WriteBatch::one(
         Item { key: Key::new("lease").expect("a key"), mutation, condition: None },
         None,
     ));
-    until("the lease is written", async || rig.node(wrong).write(Arc::clone(&lease)).await.is_ok())
-        .await;
-    rig.stop(other).await;
-    rig.stop(wrong).await;
+    until("the lease is written", async || {
+        harness.node(wrong).write(Arc::clone(&lease)).await.is_ok()
+    })
+    .await;
+    harness.stop(other).await;
+    harness.stop(wrong).await;
     // Its log is the only one that can win.
-    rig.start_with(wrong, |launch| launch.clock = WrongClock::by_hours(72)).await;
-    rig.start(behind).await;
-    assert_eq!(rig.read(behind, "lease").await.as_deref(), Some("held"));
+    harness.start_with(wrong, |launch| launch.clock = WrongClock::by_hours(72)).await;
+    harness.start(behind).await;
+    assert_eq!(harness.read(behind, "lease").await.as_deref(), Some("held"));
     assert!(
-        rig.node(wrong)
+        harness
+            .node(wrong)
             .status()
             .problem
             .is_some_and(|problem| problem.contains("the clock of this machine"))
@@ -284,7 +287,7 @@ async fn after_a_restart_of_all_nodes_a_wrong_clock_does_not_decide() {
 }
 
 /// A cluster for the conformance suite, which talks to its first node.
-pub(crate) struct ClusterOf {
+pub(crate) struct ClusterFixture {
     reclaim_every: Option<Duration>,
     clock: Arc<ManualClock>,
     cluster: AsyncMutex<Option<Cluster>>,
@@ -294,7 +297,7 @@ pub(crate) struct ClusterOf {
     dir: TempDir,
 }
 
-impl ClusterOf {
+impl ClusterFixture {
     pub(crate) fn fixture(reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
         Arc::new(Self {
             reclaim_every,
@@ -310,10 +313,12 @@ impl ClusterOf {
         self.dir.path().join("cluster")
     }
 
-    async fn node(&self, number: usize) -> Result<Arc<dyn Store>, Stop> {
+    async fn node(&self, number: usize) -> Result<Arc<dyn Store>, CaseError> {
         let mut slot = self.cluster.lock().await;
         if slot.is_none() {
-            *slot = Some(Cluster::open(&self.root(), all(&self.clock), self.reclaim_every).await?);
+            *slot = Some(
+                Cluster::open(&self.root(), shared_clocks(&self.clock), self.reclaim_every).await?,
+            );
         }
         Ok(slot
             .as_ref()
@@ -324,7 +329,7 @@ impl ClusterOf {
 }
 
 #[async_trait]
-impl Fixture for ClusterOf {
+impl Fixture for ClusterFixture {
     fn name(&self) -> &str {
         "a cluster"
     }
@@ -333,35 +338,38 @@ impl Fixture for ClusterOf {
         &self.clock
     }
 
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         self.node(0).await
     }
 
-    async fn second(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn second_node(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         self.node(1).await.map(Some)
     }
 
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         if let Some(cluster) = self.cluster.lock().await.take() {
             cluster.shutdown().await?;
         }
         self.node(0).await.map(Some)
     }
 
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let copy =
             self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.root(), &copy)?;
         // The directories are not copied at one moment, so a later one may know of more than an earlier one has.
         (0..NODES.len())
             .for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
-        let cluster = Cluster::open(&copy, all(&self.clock), self.reclaim_every).await?;
+        let cluster = Cluster::open(&copy, shared_clocks(&self.clock), self.reclaim_every).await?;
         let store = cluster.nodes.first().map(Arc::clone);
         self.others.lock().await.push(cluster);
         Ok(store)
     }
 
-    async fn copy(&self, checkpoint: Checkpoint) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn open_checkpoint(
+        &self,
+        checkpoint: Checkpoint,
+    ) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let copy =
             self.dir.path().join(format!("copy-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         let database = copy.join("db-000001");

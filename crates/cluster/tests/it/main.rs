@@ -3,11 +3,11 @@
 mod backends;
 mod changes;
 mod cluster;
-mod copies;
-mod lead;
-mod links;
+mod cluster_connections;
+mod cluster_harness;
+mod cluster_leadership;
+mod cluster_snapshots;
 mod log;
 mod members;
 mod reverted;
-mod rig;
 mod valve;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_cluster::{Connect, begin_cluster};
+use kvstore_cluster::{Connect, bootstrap_cluster};
 use kvstore_conformance::{
     START,
     data_dirs::{config, copy_dir},
@@ -20,17 +20,17 @@ use kvstore_storage::{ManualClock, MemberRole, MembershipChange, OpenError, Stor
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::cluster::{Cluster, NODES, Pipes, all, data_dir, open_node, put};
+use crate::cluster::{Cluster, NODES, PipeNetwork, data_dir, open_node, put, shared_clocks};
 
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let waits = async {
-        while !holds() {
+async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    let wait = async {
+        while !condition() {
             kvstore_testkit::pause().await;
         }
     };
     assert!(
-        tokio::time::timeout(Duration::from_secs(30), waits).await.is_ok(),
-        "not in 30 seconds: {what}"
+        tokio::time::timeout(Duration::from_secs(30), wait).await.is_ok(),
+        "not in 30 seconds: {description}"
     );
 }
 
@@ -47,13 +47,17 @@ fn voters(node: &Arc<dyn Store>) -> Vec<String> {
 }
 
 /// Lets one connection to a node pass, the one over which it is asked who it is, and the others once they may.
-fn slow_to(url: &'static str, connect: Connect, may_pass: watch::Receiver<bool>) -> Connect {
-    let made = AtomicUsize::new(0);
+fn delay_connections_to(
+    url: &'static str,
+    connect: Connect,
+    may_pass: watch::Receiver<bool>,
+) -> Connect {
+    let connection_count = AtomicUsize::new(0);
     Arc::new(move |to| {
-        let waits = to == url && made.fetch_add(1, Ordering::SeqCst) > 0;
+        let must_wait = to == url && connection_count.fetch_add(1, Ordering::SeqCst) > 0;
         let (connect, mut may_pass) = (Arc::clone(&connect), may_pass.clone());
         Box::pin(async move {
-            if waits {
+            if must_wait {
                 // An error is the end of the test.
                 let _ = may_pass.wait_for(|may_pass| *may_pass).await;
             }
@@ -64,11 +68,14 @@ fn slow_to(url: &'static str, connect: Connect, may_pass: watch::Receiver<bool>)
 
 /// The second change was made of what the first one had read, and threw out the node that the first one had taken in.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_taken_in_while_another_one_learns_stays() {
-    let (dir, clock, pipes) =
-        (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)), Pipes::default());
+async fn node_added_while_another_is_catching_up_remains_a_voter() {
+    let (dir, clock, pipes) = (
+        TempDir::new().expect("a directory"),
+        Arc::new(ManualClock::at(START)),
+        PipeNetwork::default(),
+    );
     let (pass, may_pass) = watch::channel(false);
-    let connect = || slow_to("http://n4", pipes.connect(), may_pass.clone());
+    let connect = || delay_connections_to("http://n4", pipes.connect(), may_pass.clone());
     let open = |node: usize, url: &str| {
         let config = config(&data_dir(dir.path(), node), None);
         open_node(&config, clock.clone(), &pipes, connect(), url).expect("a node")
@@ -106,12 +113,12 @@ async fn a_node_that_is_taken_in_while_another_one_learns_stays() {
 }
 
 /// Whether a copy of a node's directory is refused once its log is gone.
-fn is_refused_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -> bool {
+fn fails_to_open_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -> bool {
     let dir = TempDir::new().expect("a directory");
     let copy = dir.path().join("copy");
     copy_dir(data, &copy).expect("copied");
     fs::remove_dir_all(copy.join("raft")).expect("there was a log");
-    let pipes = Pipes::default();
+    let pipes = PipeNetwork::default();
     matches!(
         open_node(&config(&copy, None), clock.clone(), &pipes, pipes.connect(), url),
         Err(OpenError::Incomplete(_))
@@ -120,27 +127,30 @@ fn is_refused_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -> b
 
 /// It started as an empty one with its old id, and had forgotten its vote and its part of acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_young_node_that_lost_its_log_alone_does_not_start() {
+async fn new_node_that_lost_only_its_log_does_not_start() {
     let (dir, clock) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)));
-    let cluster = Cluster::open(dir.path(), all(&clock), None).await.expect("a cluster");
+    let cluster = Cluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
     cluster.nodes[1].write(put("a", "1")).await.expect("a write");
     eventually("a node without its log is refused", || {
-        is_refused_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)
+        fails_to_open_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)
     })
     .await;
 }
 
 /// Another cluster would begin beside the one that has grown from it.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_node_of_a_cluster_does_not_begin_it_twice() {
-    let (dir, clock, pipes) =
-        (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)), Pipes::default());
+async fn first_node_does_not_bootstrap_cluster_twice() {
+    let (dir, clock, pipes) = (
+        TempDir::new().expect("a directory"),
+        Arc::new(ManualClock::at(START)),
+        PipeNetwork::default(),
+    );
     let first = config(&data_dir(dir.path(), 0), None);
-    let alone = open_embedded(&first, clock.clone()).expect("a store");
-    alone.write(put("a", "1")).await.expect("a write");
-    alone.shutdown().await.expect("stopped");
-    drop(alone);
-    begin_cluster(&first, NODES[0]).expect("the beginning of a cluster");
+    let standalone = open_embedded(&first, clock.clone()).expect("a store");
+    standalone.write(put("a", "1")).await.expect("a write");
+    standalone.shutdown().await.expect("stopped");
+    drop(standalone);
+    bootstrap_cluster(&first, NODES[0]).expect("the beginning of a cluster");
     let open = |(node, url)| {
         open_node(
             &config(&data_dir(dir.path(), node), None),
@@ -155,7 +165,7 @@ async fn the_first_node_of_a_cluster_does_not_begin_it_twice() {
     eventually("the cluster has three nodes", || voters(&nodes[0]).len() == 3).await;
     nodes[0].write(put("a", "2")).await.expect("a write");
     assert!(
-        is_refused_without_log(&data_dir(dir.path(), 0), NODES[0], &clock),
+        fails_to_open_without_log(&data_dir(dir.path(), 0), NODES[0], &clock),
         "it began a second cluster"
     );
 }

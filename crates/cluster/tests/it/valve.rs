@@ -8,7 +8,7 @@ use tokio::{
     sync::watch,
 };
 
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// What becomes of the bytes that a dialling node sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,14 +39,14 @@ impl Valve {
     }
 
     /// Leads the connections to the URLs that meet a condition through this.
-    pub(crate) fn on(
+    pub(crate) fn wrap(
         &self,
         connect: &Connect,
-        is_for: impl Fn(&str) -> bool + Send + Sync + 'static,
+        matches_url: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) -> Connect {
         let (valve, connect) = (self.clone(), Arc::clone(connect));
         Arc::new(move |url| {
-            if !is_for(&url) {
+            if !matches_url(&url) {
                 return connect(url);
             }
             let (valve, connect) = (valve.clone(), Arc::clone(&connect));
@@ -55,37 +55,37 @@ impl Valve {
                     return Err(io::ErrorKind::ConnectionRefused.into());
                 }
                 let (near, middle) = tokio::io::duplex(256 << 10);
-                tokio::spawn(valve.carry(Box::new(middle), connect(url).await?));
+                tokio::spawn(valve.proxy(Box::new(middle), connect(url).await?));
                 Ok(Box::new(near) as BoxStream)
             })
         })
     }
 
-    async fn carry(self, caller: BoxStream, called: BoxStream) {
-        let ((mut from_caller, mut to_caller), (mut from_called, mut to_called)) =
-            (tokio::io::split(caller), tokio::io::split(called));
-        let forth = async {
-            let (mut piece, mut passed) = (vec![0; PIECE_BYTES], 0);
-            while let read @ 1.. = from_caller.read(&mut piece).await? {
+    async fn proxy(self, caller: BoxStream, callee: BoxStream) {
+        let ((mut from_caller, mut to_caller), (mut from_callee, mut to_callee)) =
+            (tokio::io::split(caller), tokio::io::split(callee));
+        let forward = async {
+            let (mut chunk, mut passed) = (vec![0; CHUNK_BYTES], 0);
+            while let read @ 1.. = from_caller.read(&mut chunk).await? {
                 passed += read;
                 match self.flow() {
                     Flow::SlowAfter(bytes) if passed > bytes => {
                         tokio::time::sleep(Duration::from_millis(200)).await
                     }
-                    Flow::FlipAt(bytes) if passed > bytes && read == PIECE_BYTES => {
-                        piece.iter_mut().skip(read / 2).take(1).for_each(|byte| *byte ^= 1);
+                    Flow::FlipAt(bytes) if passed > bytes && read == CHUNK_BYTES => {
+                        chunk.iter_mut().skip(read / 2).take(1).for_each(|byte| *byte ^= 1);
                         self.set(Flow::Open);
                     }
                     _ => {}
                 }
-                to_called.write_all(piece.split_at(read).0).await?;
+                to_callee.write_all(chunk.split_at(read).0).await?;
             }
             io::Result::Ok(())
         };
         let mut flow = self.0.subscribe();
         tokio::select! {
-            _ = forth => {}
-            _ = tokio::io::copy(&mut from_called, &mut to_caller) => {}
+            _ = forward => {}
+            _ = tokio::io::copy(&mut from_callee, &mut to_caller) => {}
             _ = flow.wait_for(|flow| *flow == Flow::Cut) => {}
         }
     }

@@ -8,38 +8,38 @@ const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 const HOUR: i64 = 3_600;
 
 /// A machine's clocks, in microseconds.
-pub(crate) struct Machine {
-    counted: AtomicI64,
+pub(crate) struct SimulatedClock {
+    monotonic: AtomicI64,
     offset: AtomicI64,
     wall: AtomicI64,
 }
 
-impl Machine {
+impl SimulatedClock {
     /// A process that starts at a time of the machine's clock.
     pub(crate) fn at(wall: Timestamp) -> Arc<Self> {
         Arc::new(Self {
-            counted: AtomicI64::new(0),
+            monotonic: AtomicI64::new(0),
             offset: AtomicI64::new(wall.as_micros()),
             wall: AtomicI64::new(wall.as_micros()),
         })
     }
 
     /// Lets time pass.
-    pub(crate) fn pass(&self, seconds: i64) {
-        self.counted.fetch_add(seconds * MICROS, Ordering::SeqCst);
-        self.set(seconds);
+    pub(crate) fn advance(&self, seconds: i64) {
+        self.monotonic.fetch_add(seconds * MICROS, Ordering::SeqCst);
+        self.shift_wall_clock(seconds);
     }
 
     /// Sets the machine's clock ahead, or back.
-    pub(crate) fn set(&self, by_seconds: i64) {
+    pub(crate) fn shift_wall_clock(&self, by_seconds: i64) {
         self.wall.fetch_add(by_seconds * MICROS, Ordering::SeqCst);
     }
 }
 
-impl Clock for Machine {
+impl Clock for SimulatedClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_micros(
-            self.counted.load(Ordering::SeqCst) + self.offset.load(Ordering::SeqCst),
+            self.monotonic.load(Ordering::SeqCst) + self.offset.load(Ordering::SeqCst),
         )
     }
 
@@ -56,135 +56,143 @@ fn last(stamp: Timestamp) -> Position {
     Position { revision: Revision(7), stamp }
 }
 
-fn start(machine: &Arc<Machine>, stamp: Timestamp) -> (ClockDiscipline, Timestamp) {
-    ClockDiscipline::start(machine.clone(), last(stamp), ClockRecord::default())
+fn start(clock: &Arc<SimulatedClock>, stamp: Timestamp) -> (ClockDiscipline, Timestamp) {
+    ClockDiscipline::start(clock.clone(), last(stamp), ClockRecord::default())
 }
 
-fn since_start(clock: &Machine) -> i64 {
+fn since_start(clock: &SimulatedClock) -> i64 {
     micros_between(START, clock.now()) / MICROS
 }
 
 #[test]
-fn a_machine_that_slept_has_the_right_clock() {
-    let machine = Machine::at(START);
-    let (mut discipline, _) = start(&machine, START);
-    machine.pass(9 * HOUR);
-    assert_eq!(discipline.look(), Verdict::Kept);
-    assert_eq!((machine.now(), discipline.jump_is_told), (machine.wall(), false));
+fn store_clock_is_correct_after_suspend() {
+    let clock = SimulatedClock::at(START);
+    let (mut discipline, _) = start(&clock, START);
+    clock.advance(9 * HOUR);
+    assert_eq!(discipline.check(), ClockVerdict::NoAction);
+    assert_eq!((clock.now(), discipline.jump_was_logged), (clock.wall(), false));
 }
 
 #[test]
-fn the_system_clock_counts_sleep_and_follows_corrections() {
+fn system_clock_starts_at_wall_time_and_applies_corrections() {
     let clock = kvstore_storage::SystemClock::default();
     assert!(
-        micros_between(clock.now(), clock.wall()).abs() < DOUBT,
+        micros_between(clock.now(), clock.wall()).abs() < JUMP_THRESHOLD_MICROS,
         "it starts at the time of the machine"
     );
     clock.correct(HOUR * MICROS);
-    assert!(micros_between(clock.wall(), clock.now()) > DOUBT, "an hour ahead");
+    assert!(micros_between(clock.wall(), clock.now()) > JUMP_THRESHOLD_MICROS, "an hour ahead");
 }
 
 #[test]
-fn small_corrections_are_followed_and_a_jump_ahead_is_not() {
-    let machine = Machine::at(START);
-    let (mut discipline, _) = start(&machine, START);
-    machine.set(14 * 60);
-    discipline.look();
-    assert_eq!(machine.now(), machine.wall(), "14 minutes");
-    machine.set(HOUR);
-    discipline.look();
+fn follows_small_corrections_but_not_forward_jumps() {
+    let clock = SimulatedClock::at(START);
+    let (mut discipline, _) = start(&clock, START);
+    clock.shift_wall_clock(14 * 60);
+    discipline.check();
+    assert_eq!(clock.now(), clock.wall(), "14 minutes");
+    clock.shift_wall_clock(HOUR);
+    discipline.check();
     assert_eq!(
-        since_start(&machine),
+        since_start(&clock),
         14 * 60,
         "an hour: whoever has just taken a lease counts on it"
     );
-    assert!(discipline.jump_is_told);
+    assert!(discipline.jump_was_logged);
 }
 
 /// Expiry stood still for as long as the clock had been ahead.
 #[test]
-fn store_time_goes_on_while_it_is_ahead_of_the_clock() {
+fn store_clock_keeps_running_while_ahead_of_system_clock() {
     for is_ahead_at_start in [true, false] {
-        let machine =
-            Machine::at(if is_ahead_at_start { START } else { moved(START, HOUR * MICROS) });
-        let (mut discipline, begins) = start(&machine, moved(START, HOUR * MICROS));
-        assert_eq!(begins, moved(START, HOUR * MICROS), "store time begins at the last write");
+        let clock = SimulatedClock::at(if is_ahead_at_start {
+            START
+        } else {
+            add_micros(START, HOUR * MICROS)
+        });
+        let (mut discipline, initial_time) = start(&clock, add_micros(START, HOUR * MICROS));
+        assert_eq!(
+            initial_time,
+            add_micros(START, HOUR * MICROS),
+            "store time begins at the last write"
+        );
         if !is_ahead_at_start {
-            machine.set(-HOUR);
+            clock.shift_wall_clock(-HOUR);
         }
         for second in 1..=3 * HOUR {
-            let before = machine.now();
-            machine.pass(1);
-            discipline.look();
+            let before = clock.now();
+            clock.advance(1);
+            discipline.check();
             assert!(
-                micros_between(before, machine.now()) >= MICROS / 2,
+                micros_between(before, clock.now()) >= MICROS / 2,
                 "second {second} counts half at least"
             );
         }
-        assert_eq!(machine.now(), machine.wall(), "both agree in the end");
+        assert_eq!(clock.now(), clock.wall(), "both agree in the end");
     }
 }
 
 #[test]
-fn a_clock_far_past_the_last_write_is_on_trial_for_an_hour() {
-    let machine = Machine::at(moved(START, 24 * HOUR * MICROS));
-    let (mut discipline, begins) = start(&machine, START);
-    assert_eq!(begins, machine.wall(), "what expired meanwhile is hidden");
-    let due = |revision, after: i64| ExpiredEntry {
-        expires_at: moved(START, after * MICROS),
+fn clock_far_past_last_write_is_on_probation_for_an_hour() {
+    let clock = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS));
+    let (mut discipline, initial_time) = start(&clock, START);
+    assert_eq!(initial_time, clock.wall(), "what expired meanwhile is hidden");
+    let expired = |revision, after: i64| ExpiredEntry {
+        expires_at: add_micros(START, after * MICROS),
         revision: Revision(revision),
         key: kvstore_types::Key::new("k").expect("a key"),
     };
-    assert!(!discipline.may_remove(&due(7, HOUR)), "it may not have expired");
-    assert!(discipline.may_remove(&due(8, HOUR)), "written since, by this clock");
-    assert_eq!(discipline.saved().certain, Some(START));
-    machine.pass(60);
-    assert_eq!(discipline.look(), Verdict::Kept);
+    assert!(!discipline.may_remove(&expired(7, HOUR)), "it may not have expired");
+    assert!(discipline.may_remove(&expired(8, HOUR)), "written since, by this clock");
+    assert_eq!(discipline.record().confirmed, Some(START));
+    clock.advance(60);
+    assert_eq!(discipline.check(), ClockVerdict::NoAction);
     assert!(
-        discipline.may_remove(&due(7, 59)) && !discipline.may_remove(&due(7, 61)),
+        discipline.may_remove(&expired(7, 59)) && !discipline.may_remove(&expired(7, 61)),
         "a minute was counted"
     );
-    machine.pass(HOUR);
-    assert_eq!(discipline.look(), Verdict::Trusted);
-    assert!(discipline.may_remove(&due(7, HOUR * 23)));
-    assert_eq!(discipline.saved(), ClockRecord::default());
+    clock.advance(HOUR);
+    assert_eq!(discipline.check(), ClockVerdict::Trusted);
+    assert!(discipline.may_remove(&expired(7, HOUR * 23)));
+    assert_eq!(discipline.record(), ClockRecord::default());
 }
 
 #[test]
-fn a_clock_that_is_set_right_during_its_trial_takes_store_time_back() {
-    let machine = Machine::at(moved(START, 2 * HOUR * MICROS));
-    let (mut discipline, _) = start(&machine, START);
-    machine.pass(30);
-    machine.set(-2 * HOUR);
-    let right = moved(START, 30 * MICROS);
-    assert_eq!(discipline.look(), Verdict::TurnBack(right));
-    discipline.turn_back(right, moved(START, 2 * HOUR * MICROS));
+fn correction_during_probation_rewinds_store_clock() {
+    let clock = SimulatedClock::at(add_micros(START, 2 * HOUR * MICROS));
+    let (mut discipline, _) = start(&clock, START);
+    clock.advance(30);
+    clock.shift_wall_clock(-2 * HOUR);
+    let correct = add_micros(START, 30 * MICROS);
+    assert_eq!(discipline.check(), ClockVerdict::Rewind(correct));
+    discipline.rewind(correct, add_micros(START, 2 * HOUR * MICROS));
     assert_eq!(
-        discipline.saved(),
-        ClockRecord { certain: None, latest: moved(START, 2 * HOUR * MICROS) }
+        discipline.record(),
+        ClockRecord { confirmed: None, latest: add_micros(START, 2 * HOUR * MICROS) }
     );
 }
 
 #[test]
-fn a_clock_that_was_wrong_at_the_last_start_takes_store_time_back() {
-    let wrong = Machine::at(moved(START, 24 * HOUR * MICROS));
+fn wrong_clock_at_previous_startup_rewinds_store_clock() {
+    let wrong = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS));
     let (discipline, _) = start(&wrong, START);
-    let right = Machine::at(moved(START, 60 * MICROS));
-    let written = moved(START, 24 * HOUR * MICROS);
-    let (discipline, begins) =
-        ClockDiscipline::start(right.clone(), last(written), discipline.saved());
-    assert_eq!((begins, right.now()), (right.wall(), right.wall()));
-    assert_eq!(discipline.saved(), ClockRecord { certain: None, latest: written });
+    let correct = SimulatedClock::at(add_micros(START, 60 * MICROS));
+    let written = add_micros(START, 24 * HOUR * MICROS);
+    let (discipline, initial_time) =
+        ClockDiscipline::start(correct.clone(), last(written), discipline.record());
+    assert_eq!((initial_time, correct.now()), (correct.wall(), correct.wall()));
+    assert_eq!(discipline.record(), ClockRecord { confirmed: None, latest: written });
     // Without a trial nobody can tell which of two clocks was wrong, and time never goes back.
-    let (_, begins) = start(&Machine::at(START), written);
-    assert_eq!(begins, written);
+    let (_, initial_time) = start(&SimulatedClock::at(START), written);
+    assert_eq!(initial_time, written);
 }
 
 #[test]
-fn what_is_kept_comes_back() {
-    for saved in
-        [ClockRecord::default(), ClockRecord { certain: Some(START), latest: moved(START, 5) }]
-    {
+fn clock_record_round_trips() {
+    for saved in [
+        ClockRecord::default(),
+        ClockRecord { confirmed: Some(START), latest: add_micros(START, 5) },
+    ] {
         assert_eq!(ClockRecord::decode(&saved.encode()), Ok(saved));
     }
     assert_eq!(ClockRecord::decode(&[0; 9]), Err(DecodeError::OutOfRange));

@@ -28,12 +28,12 @@ use tokio::{
 use super::{
     delivery::{Delivery, Waiters},
     progress::Progress,
-    queue::{Queue, Refused},
+    queue::{EnqueueError, Queue},
 };
 use crate::{
     engine::{Engine, Proposal},
     limits::CLOSE_MS_MAX,
-    store_time::StoreTime,
+    store_clock::StoreClock,
 };
 
 /// The handle by which batches reach the committer's thread.
@@ -73,17 +73,17 @@ struct PendingRestore {
 impl Committer {
     pub(crate) fn start<E: Engine>(
         engine: Arc<E>,
-        time: Arc<StoreTime>,
+        time: Arc<StoreClock>,
     ) -> Result<Self, std::io::Error> {
         let (queue, progress, written) = <(Arc<_>, Arc<_>, Arc<_>)>::default();
-        let (fail, failure) = watch::channel(None);
+        let (failure_sender, failure) = watch::channel(None);
         let metrics = CommitterMetrics::default();
-        let worker = Worker {
+        let worker = CommitWorker {
             engine,
             time,
             queue: Arc::clone(&queue),
             progress: Arc::clone(&progress),
-            fail,
+            failure_sender,
             metrics: metrics.clone(),
             written: Arc::clone(&written),
         };
@@ -102,9 +102,9 @@ impl Committer {
 
     /// Queues a batch and waits for its outcome.
     pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Outcome, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let weight = proposal.weight();
-        self.wait(Job::Write(PendingWrite { proposal, weight, reply }), answer).await?.outcome
+        self.wait(Job::Write(PendingWrite { proposal, weight, reply }), response).await?.outcome
     }
 
     /// Queues entries to restore and waits for what becomes of them.
@@ -112,42 +112,42 @@ impl Committer {
         &self,
         batch: Arc<RestoreBatch>,
     ) -> Result<RestoreOutcome, StoreError> {
-        let (reply, answer) = oneshot::channel();
-        self.wait(Job::Restore(PendingRestore { batch, reply }), answer).await?
+        let (reply, response) = oneshot::channel();
+        self.wait(Job::Restore(PendingRestore { batch, reply }), response).await?
     }
 
-    async fn wait<A>(&self, job: Job, mut answer: oneshot::Receiver<A>) -> Result<A, StoreError> {
+    async fn wait<A>(&self, job: Job, mut response: oneshot::Receiver<A>) -> Result<A, StoreError> {
         self.check_open()?;
-        let mut place = self.queue.push(job).map_err(|refused| match refused {
-            Refused::Full => StoreError::from(Reason::WriteQueueFull),
-            Refused::Closed => self.refusal(),
+        let mut slot = self.queue.push(job).map_err(|error| match error {
+            EnqueueError::Full => StoreError::from(Reason::WriteQueueFull),
+            EnqueueError::Closed => self.rejection(),
         })?;
-        let _waiting = self.metrics.waiting();
+        let _waiting = self.metrics.track_queued();
         // Whoever is refused while waiting gets an answer that says so: without any, the committer had taken the job.
-        let broke_off = |_| Reason::StoreFailed.outcome_unknown("the committer stopped");
-        match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut answer).await {
-            Ok(answered) => {
-                place.leave();
-                return answered.map_err(broke_off);
+        let committer_stopped = |_| Reason::StoreFailed.outcome_unknown("the committer stopped");
+        match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut response).await {
+            Ok(received) => {
+                slot.detach();
+                return received.map_err(committer_stopped);
             }
-            Err(_) if place.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
+            Err(_) if slot.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
             Err(_) => {}
         }
-        match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), answer).await {
-            Ok(answered) => answered.map_err(broke_off),
+        match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), response).await {
+            Ok(received) => received.map_err(committer_stopped),
             Err(_) => Err(Reason::WriteStalled.outcome_unknown("the disk did not answer in time")),
         }
     }
 
     fn check_open(&self) -> Result<(), StoreError> {
         if self.stopping.load(Ordering::Acquire) || self.failure.borrow().is_some() {
-            Err(self.refusal())
+            Err(self.rejection())
         } else {
             Ok(())
         }
     }
 
-    fn refusal(&self) -> StoreError {
+    fn rejection(&self) -> StoreError {
         match self.failure() {
             Some(reason) => Reason::StoreFailed.caused_by(reason),
             None => Reason::ShuttingDown.into(),
@@ -155,8 +155,8 @@ impl Committer {
     }
 
     /// Has something done in turn with the writes.
-    pub fn take_turn(&self, task: Task) -> Result<(), Refused> {
-        self.queue.push(Job::Task(task)).map(|mut place| place.leave())
+    pub fn submit_task(&self, task: Task) -> Result<(), EnqueueError> {
+        self.queue.push(Job::Task(task)).map(|mut slot| slot.detach())
     }
 
     /// How many items were written since this was last asked.
@@ -203,8 +203,8 @@ impl Committer {
         let wait = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
         // The thread holds the other end until it is done.
-        let ended = timeout(Duration::from_millis(wait), failure.wait_for(|_| false)).await;
-        ended.map(drop).map_err(|_| {
+        let result = timeout(Duration::from_millis(wait), failure.wait_for(|_| false)).await;
+        result.map(drop).map_err(|_| {
             drop(self.thread.lock().take());
             Reason::WriteStalled.outcome_unknown("a write that is under way does not end")
         })
@@ -222,38 +222,38 @@ impl Committer {
 }
 
 /// The thread's side.
-struct Worker<E> {
+struct CommitWorker<E> {
     engine: Arc<E>,
-    time: Arc<StoreTime>,
+    time: Arc<StoreClock>,
     queue: Arc<Queue<Job>>,
     progress: Arc<Progress>,
     metrics: CommitterMetrics,
     written: Arc<AtomicUsize>,
     /// Dropped last: whoever waits for the thread's end may open the data again then.
-    fail: watch::Sender<Option<String>>,
+    failure_sender: watch::Sender<Option<String>>,
 }
 
-impl<E: Engine> Worker<E> {
+impl<E: Engine> CommitWorker<E> {
     fn run(self) {
         // A panic inside the engine leaves the outcome of a group open: the store must not go on.
-        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve()));
-        let Err(reason) = ended.unwrap_or_else(|_| Err("the committer panicked".into())) else {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve()));
+        let Err(reason) = result.unwrap_or_else(|_| Err("the committer panicked".into())) else {
             return;
         };
-        self.fail.send_replace(Some(reason.clone()));
+        self.failure_sender.send_replace(Some(reason.clone()));
         self.queue.close();
         while let Some(job) = self.queue.next() {
-            job.refuse(Reason::StoreFailed.caused_by(&reason));
+            job.reject(Reason::StoreFailed.caused_by(&reason));
         }
     }
 
     fn serve(&self) -> Result<(), String> {
         while let Some(job) = self.queue.next() {
-            let _under_way = self.progress.begin();
+            let _job_guard = self.progress.begin();
             match job {
                 Job::Write(first) => self.commit(self.gather(first))?,
                 Job::Restore(pending) => self.restore(pending)?,
-                Job::Task(task) => task().or_else(|error| go_on_after(&error))?,
+                Job::Task(task) => task().or_else(|error| stop_if_fatal(&error))?,
             }
         }
         Ok(())
@@ -276,7 +276,7 @@ impl<E: Engine> Worker<E> {
     }
 
     fn commit(&self, group: Vec<PendingWrite>) -> Result<(), String> {
-        self.metrics.group(group.len());
+        self.metrics.record_group(group.len());
         self.written.fetch_add(
             group.iter().map(|pending| pending.proposal.batch.items().len()).sum(),
             Ordering::Relaxed,
@@ -291,31 +291,32 @@ impl<E: Engine> Worker<E> {
         }
         match applied {
             Ok(outcomes) => {
-                waiters
-                    .answer(outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)));
+                waiters.send_outcomes(
+                    outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)),
+                );
                 Ok(())
             }
             Err(error) => {
-                waiters.refuse(&error.clone().into());
-                go_on_after(&error)
+                waiters.reject(&error.clone().into());
+                stop_if_fatal(&error)
             }
         }
     }
 
     fn restore(&self, PendingRestore { batch, reply }: PendingRestore) -> Result<(), String> {
         let outcome = self.engine.restore(&batch, self.time.clock());
-        self.time.reached(self.engine.position().stamp);
-        let go_on = outcome.as_ref().err().map_or(Ok(()), go_on_after);
+        self.time.advance_to(self.engine.position().stamp);
+        let fatal_check = outcome.as_ref().err().map_or(Ok(()), stop_if_fatal);
         // A caller that went away does not need its answer.
         let _ = reply.send(outcome.map_err(StoreError::from));
-        go_on
+        fatal_check
     }
 }
 
 /// A write or sync that failed leaves something behind that is not known, and another node may have the right to write: after that this
 /// committer must not go on.
-fn go_on_after(error: &EngineError) -> Result<(), String> {
-    if matches!(error, EngineError::Write(_) | EngineError::Deposed) {
+fn stop_if_fatal(error: &EngineError) -> Result<(), String> {
+    if matches!(error, EngineError::Write(_) | EngineError::NotLeader) {
         Err(error.to_string())
     } else {
         Ok(())
@@ -324,11 +325,11 @@ fn go_on_after(error: &EngineError) -> Result<(), String> {
 
 impl Job {
     /// Answers whoever waits for a job that was never begun.
-    fn refuse(self, error: StoreError) {
+    fn reject(self, error: StoreError) {
         // Callers that went away do not need their answer.
         match self {
             Self::Write(PendingWrite { proposal, reply, .. }) => {
-                drop(reply.send(Delivery::of(proposal, Err(error))));
+                drop(reply.send(Delivery::new(proposal, Err(error))));
             }
             Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),
             Self::Task(_) => {}

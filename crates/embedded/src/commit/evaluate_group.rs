@@ -11,7 +11,8 @@ use super::recent_changes::RecentChanges;
 use crate::{
     engine::{PrefetchedHeaders, Proposal},
     log::commit_record::{
-        After, CommitRecord, KeyChange, RequestChange, Stored, is_out_of_line, request_bytes,
+        CommitRecord, KeyChange, NewState, PreviousEntry, RequestChange, is_out_of_line,
+        request_bytes,
     },
     state::State,
 };
@@ -31,9 +32,9 @@ pub(crate) fn evaluate_group<S: State>(
     proposals: &[Proposal],
     proposed: Timestamp,
 ) -> GroupEvaluation {
-    let mut group = Group::new(state);
+    let mut group = GroupBuilder::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
-    group.places.reserve(items);
+    group.change_indexes.reserve(items);
     group.record.keys.reserve(items);
     let outcomes: Outcomes =
         proposals.iter().map(|proposal| group.add(proposal, proposed)).collect();
@@ -41,16 +42,16 @@ pub(crate) fn evaluate_group<S: State>(
 }
 
 /// A group on its way to the log.
-struct Group<'a, S> {
+struct GroupBuilder<'a, S> {
     state: &'a S,
     record: CommitRecord,
     /// Where the record has the last change of each key.
-    places: HashMap<&'a Key, usize>,
+    change_indexes: HashMap<&'a Key, usize>,
     requests: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
     decided_at: Timestamp,
 }
 
-impl<'a, S: State> Group<'a, S> {
+impl<'a, S: State> GroupBuilder<'a, S> {
     fn new(state: &'a S) -> Self {
         let (position, request_bytes) = (state.position(), state.request_bytes());
         let record = CommitRecord { position, request_bytes, ..CommitRecord::default() };
@@ -58,14 +59,14 @@ impl<'a, S: State> Group<'a, S> {
             state,
             decided_at: position.stamp,
             record,
-            places: HashMap::default(),
+            change_indexes: HashMap::default(),
             requests: HashMap::default(),
         }
     }
 
     /// Evaluates a batch and adds what it changes. An error is this batch's alone: nothing of it was added.
     fn add(&mut self, proposal: &'a Proposal, proposed: Timestamp) -> Result<Outcome, EngineError> {
-        let current = self.current(proposal)?;
+        let current_headers = self.current_headers(proposal)?;
         let key = proposal.batch.idempotency().map(|(key, _)| key);
         let before = match key {
             Some(key) => match self.requests.get(key) {
@@ -80,7 +81,7 @@ impl<'a, S: State> Group<'a, S> {
         self.decided_at = position.stamp;
         let Evaluation { outcome, changes, record } = evaluate(
             &proposal.batch,
-            &current,
+            &current_headers,
             |key| self.value(proposal, key),
             before.as_ref(),
             position.revision,
@@ -90,14 +91,14 @@ impl<'a, S: State> Group<'a, S> {
             return Ok(outcome);
         }
         for Change { item, before, after } in changes {
-            let before = before.map(|header| Stored {
+            let before = before.map(|header| PreviousEntry {
                 revision: header.revision,
                 expires_at: header.expires_at,
                 is_out_of_line: is_out_of_line(header.value_len),
             });
-            self.places.insert(&item.key, self.record.keys.len());
-            let after = after.map_or(After::Deleted(position.revision), |(header, value)| {
-                After::Put(header, value)
+            self.change_indexes.insert(&item.key, self.record.keys.len());
+            let after = after.map_or(NewState::Deleted(position.revision), |(header, value)| {
+                NewState::Put(header, value)
             });
             self.record.keys.push(KeyChange { key: item.key.clone(), before, after });
         }
@@ -107,11 +108,11 @@ impl<'a, S: State> Group<'a, S> {
             };
             self.record.request_bytes = (self.record.request_bytes + bytes(&record))
                 .saturating_sub(before.as_ref().map_or(0, bytes));
-            let ended = before.map(|before| before.stamp);
-            self.record.requests.push(RequestChange::Kept {
+            let replaced_stamp = before.map(|before| before.stamp);
+            self.record.requests.push(RequestChange::Inserted {
                 key: key.clone(),
                 record: record.clone(),
-                ended,
+                replaced: replaced_stamp,
             });
             self.requests.insert(key, record);
         }
@@ -120,13 +121,13 @@ impl<'a, S: State> Group<'a, S> {
     }
 
     /// The stored header of each item's key, as the group has left it so far.
-    fn current(&self, proposal: &'a Proposal) -> Result<Vec<Option<Header>>, EngineError> {
+    fn current_headers(&self, proposal: &'a Proposal) -> Result<Vec<Option<Header>>, EngineError> {
         let recent = self.state.recent_changes();
         let items = proposal.batch.items().iter().enumerate();
         items
             .map(|(index, item)| {
                 if let Some(after) = self.changed(&item.key) {
-                    return Ok(if let After::Put(header, _) = after {
+                    return Ok(if let NewState::Put(header, _) = after {
                         Some(*header)
                     } else {
                         None
@@ -143,7 +144,7 @@ impl<'a, S: State> Group<'a, S> {
 
     /// The value under a key, as the group has left it so far.
     fn value(&self, proposal: &Proposal, key: &Key) -> Result<Value, EngineError> {
-        if let Some(After::Put(_, value)) = self.changed(key) {
+        if let Some(NewState::Put(_, value)) = self.changed(key) {
             return Ok(value.clone());
         }
         let prefetched = self
@@ -153,10 +154,10 @@ impl<'a, S: State> Group<'a, S> {
     }
 
     /// What the group has made of a key, if it changed it.
-    fn changed(&self, key: &Key) -> Option<&After> {
-        self.places
+    fn changed(&self, key: &Key) -> Option<&NewState> {
+        self.change_indexes
             .get(key)
-            .and_then(|place| self.record.keys.get(*place))
+            .and_then(|index| self.record.keys.get(*index))
             .map(|change| &change.after)
     }
 
@@ -168,9 +169,9 @@ impl<'a, S: State> Group<'a, S> {
         recent: &RecentChanges,
     ) -> Option<&'b PrefetchedHeaders> {
         // What was read from contents that have been replaced since says nothing.
-        let is_known = |read: &&PrefetchedHeaders| {
+        let is_valid = |read: &&PrefetchedHeaders| {
             read.generation == self.state.generation() && recent.unchanged_since(key, read.as_of)
         };
-        proposal.headers.as_ref().filter(is_known)
+        proposal.headers.as_ref().filter(is_valid)
     }
 }

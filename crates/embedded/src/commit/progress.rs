@@ -14,9 +14,9 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Marks a job as under way until the returned guard is dropped.
-    pub(crate) fn begin(&self) -> UnderWay<'_> {
+    pub(crate) fn begin(&self) -> JobGuard<'_> {
         self.steps.fetch_add(1, Ordering::Relaxed);
-        UnderWay(self)
+        JobGuard(self)
     }
 
     /// Whether a job has been under way for longer than any should be.
@@ -27,9 +27,9 @@ impl Progress {
     }
 }
 
-pub(crate) struct UnderWay<'a>(&'a Progress);
+pub(crate) struct JobGuard<'a>(&'a Progress);
 
-impl Drop for UnderWay<'_> {
+impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
         self.0.steps.fetch_add(1, Ordering::Relaxed);
     }
@@ -37,18 +37,19 @@ impl Drop for UnderWay<'_> {
 
 /// Finds stalls. Looks are counted rather than time, so that a process that stood still itself does not take that for a disk's.
 #[derive(Default)]
-pub(crate) struct Stalls {
-    seen: u64,
-    looks: u64,
+pub(crate) struct StallDetector {
+    last_steps: u64,
+    unchanged_checks: u64,
 }
 
-impl Stalls {
+impl StallDetector {
     /// To be called once a second.
-    pub(crate) fn look(&mut self, progress: &Progress) {
+    pub(crate) fn check(&mut self, progress: &Progress) {
         let steps = progress.steps.load(Ordering::Relaxed);
-        self.looks = if steps == self.seen { self.looks + 1 } else { 0 };
-        self.seen = steps;
-        if self.looks >= WRITE_STALL_SECONDS {
+        self.unchanged_checks =
+            if steps == self.last_steps { self.unchanged_checks + 1 } else { 0 };
+        self.last_steps = steps;
+        if self.unchanged_checks >= WRITE_STALL_SECONDS {
             progress.stalled_at.store(steps, Ordering::Relaxed);
         }
     }
@@ -59,19 +60,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_that_does_not_end_is_a_stall_and_none_once_it_has_ended() {
-        let (progress, mut stalls) = (Progress::default(), Stalls::default());
-        (0..=WRITE_STALL_SECONDS).for_each(|_| stalls.look(&progress));
+    fn long_job_is_reported_as_stalled_until_it_finishes() {
+        let (progress, mut detector) = (Progress::default(), StallDetector::default());
+        (0..=WRITE_STALL_SECONDS).for_each(|_| detector.check(&progress));
         assert!(!progress.is_stalled(), "nothing was to be done");
         let slow = progress.begin();
-        (0..WRITE_STALL_SECONDS).for_each(|_| stalls.look(&progress));
+        (0..WRITE_STALL_SECONDS).for_each(|_| detector.check(&progress));
         assert!(!progress.is_stalled(), "it was first seen 29 seconds ago");
-        stalls.look(&progress);
+        detector.check(&progress);
         assert!(progress.is_stalled());
         drop(slow);
         assert!(!progress.is_stalled(), "at once, without another look");
         let _next = progress.begin();
-        stalls.look(&progress);
+        detector.check(&progress);
         assert!(!progress.is_stalled(), "another job is another chance");
     }
 }

@@ -12,7 +12,7 @@ use crate::fifo::Fifo;
 /// Jobs on their way to one thread.
 pub(crate) struct Queue<J> {
     state: Mutex<JobQueue<J>>,
-    filled: Condvar,
+    not_empty: Condvar,
 }
 
 struct JobQueue<J> {
@@ -24,29 +24,29 @@ impl<J> Default for Queue<J> {
     fn default() -> Self {
         Self {
             state: Mutex::new(JobQueue { jobs: Fifo::default(), is_closed: false }),
-            filled: Condvar::new(),
+            not_empty: Condvar::new(),
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
+pub enum EnqueueError {
     Full,
     Closed,
 }
 
 impl<J> Queue<J> {
-    pub(crate) fn push(&self, job: J) -> Result<QueueSlot<'_, J>, Refused> {
+    pub(crate) fn push(&self, job: J) -> Result<QueueSlot<'_, J>, EnqueueError> {
         let mut state = self.state.lock();
         if state.is_closed {
-            return Err(Refused::Closed);
+            return Err(EnqueueError::Closed);
         }
         if state.jobs.len() >= QUEUE_BATCHES_MAX {
-            return Err(Refused::Full);
+            return Err(EnqueueError::Full);
         }
         let number = state.jobs.push(job);
         drop(state);
-        self.filled.notify_one();
+        self.not_empty.notify_one();
         Ok(QueueSlot { queue: self, number: Some(number) })
     }
 
@@ -58,7 +58,7 @@ impl<J> Queue<J> {
             if job.is_some() || state.is_closed {
                 return job;
             }
-            self.filled.wait(&mut state);
+            self.not_empty.wait(&mut state);
         }
     }
 
@@ -70,7 +70,7 @@ impl<J> Queue<J> {
     /// Takes no more jobs. Those that wait are still given out.
     pub(crate) fn close(&self) {
         self.state.lock().is_closed = true;
-        self.filled.notify_all();
+        self.not_empty.notify_all();
     }
 }
 
@@ -90,7 +90,7 @@ impl<J> QueueSlot<'_, J> {
     }
 
     /// Notes that the job's turn has come.
-    pub(crate) const fn leave(&mut self) {
+    pub(crate) const fn detach(&mut self) {
         self.number = None;
     }
 }
@@ -109,32 +109,32 @@ mod tests {
 
     /// While a disk stood still, writes that had been given up stayed queued, and memory grew past the budget.
     #[test]
-    fn whoever_gives_up_frees_what_was_queued_and_its_place() {
+    fn withdrawing_a_job_frees_its_memory_and_slot() {
         let queue = Queue::default();
         let body = Arc::new(());
-        let mut places: Vec<_> = (0..QUEUE_BATCHES_MAX)
+        let mut slots: Vec<_> = (0..QUEUE_BATCHES_MAX)
             .map(|_| queue.push(Arc::clone(&body)).expect("a place"))
             .collect();
-        assert_eq!(queue.push(Arc::clone(&body)).err(), Some(Refused::Full));
-        assert!(places[7].withdraw(), "it was still waiting");
-        places.truncate(QUEUE_BATCHES_MAX / 2);
+        assert_eq!(queue.push(Arc::clone(&body)).err(), Some(EnqueueError::Full));
+        assert!(slots[7].withdraw(), "it was still waiting");
+        slots.truncate(QUEUE_BATCHES_MAX / 2);
         assert_eq!(
             Arc::strong_count(&body),
             QUEUE_BATCHES_MAX / 2,
             "all others are freed, and the test's own is left"
         );
-        places.push(queue.push(Arc::clone(&body)).expect("there is room again"));
+        slots.push(queue.push(Arc::clone(&body)).expect("there is room again"));
         assert!(queue.next().is_some());
-        assert!(!places[0].withdraw(), "its turn had come");
+        assert!(!slots[0].withdraw(), "its turn had come");
     }
 
     #[test]
-    fn a_closed_queue_gives_out_what_waits_and_then_ends() {
+    fn closed_queue_drains_remaining_jobs() {
         let queue = Queue::default();
-        let mut place = queue.push(1).expect("a place");
+        let mut slot = queue.push(1).expect("a place");
         queue.close();
-        assert_eq!(queue.push(2).err(), Some(Refused::Closed));
+        assert_eq!(queue.push(2).err(), Some(EnqueueError::Closed));
         assert_eq!((queue.next(), queue.next()), (Some(1), None));
-        assert!(!place.withdraw());
+        assert!(!slot.withdraw());
     }
 }

@@ -29,7 +29,7 @@ impl RecentChanges {
     }
 
     /// Notes a change.
-    pub(crate) fn note(&mut self, key: &Key, revision: Revision) {
+    pub(crate) fn record(&mut self, key: &Key, revision: Revision) {
         let slot = self.slot(key);
         if let Some(changed) = self.slots.get_mut(slot) {
             *changed = revision.0.max(*changed);
@@ -50,30 +50,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_seen_however_much_came_after() {
+    fn change_is_detected_after_many_later_changes() {
         let key = |n: usize| Key::new(&format!("k{n}")).expect("a key");
         let mut recent = RecentChanges::new();
         assert!(recent.unchanged_since(&key(0), Revision(10)));
-        recent.note(&key(0), Revision(11));
+        recent.record(&key(0), Revision(11));
         assert!(!recent.unchanged_since(&key(0), Revision(10)));
         assert!(recent.unchanged_since(&key(0), Revision(11)));
         for n in 1..=RECENT_CHANGE_SLOTS * 2 {
-            recent.note(&key(n), Revision(11 + n as u64));
+            recent.record(&key(n), Revision(11 + n as u64));
         }
         assert!((0..100).all(|n| !recent.unchanged_since(&key(n), Revision(10))));
     }
 
     #[test]
-    fn few_keys_are_taken_for_others() {
+    fn false_positive_rate_is_low() {
         let key = |n: usize| Key::new(&format!("k{n}")).expect("a key");
         let mut recent = RecentChanges::new();
         let changed = RECENT_CHANGE_SLOTS / 8;
         for n in 0..changed {
-            recent.note(&key(n), Revision(1 + n as u64));
+            recent.record(&key(n), Revision(1 + n as u64));
         }
-        let mistaken = (changed..changed + 10_000)
+        let false_positives = (changed..changed + 10_000)
             .filter(|n| !recent.unchanged_since(&key(*n), Revision(0)))
             .count();
-        assert!(mistaken < 2_000, "{mistaken} of 10,000 keys");
+        assert!(false_positives < 2_000, "{false_positives} of 10,000 keys");
     }
 }

@@ -4,7 +4,7 @@ use kvstore_storage::{EngineError, Position};
 use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evaluate_restore};
 
 use crate::{
-    log::commit_record::{After, CommitRecord, KeyChange},
+    log::commit_record::{CommitRecord, KeyChange, NewState},
     state::State,
 };
 
@@ -16,17 +16,17 @@ pub(crate) fn restore<S: State>(
     let current: Vec<_> =
         batch.items().iter().map(|item| state.header(&item.key)).collect::<Result<_, _>>()?;
     let before = state.position();
-    let done = evaluate_restore(batch, &current, before.revision, before.stamp, proposed);
+    let evaluation = evaluate_restore(batch, &current, before.revision, before.stamp, proposed);
     let put = |item: &&RestoreItem| KeyChange {
         key: item.key.clone(),
         before: None,
-        after: After::Put(item.header, item.value.clone()),
+        after: NewState::Put(item.header, item.value.clone()),
     };
     let record = CommitRecord {
-        position: Position { revision: done.revision, stamp: done.stamp },
+        position: Position { revision: evaluation.revision, stamp: evaluation.stamp },
         request_bytes: state.request_bytes(),
-        keys: done.entries.iter().map(put).collect(),
+        keys: evaluation.entries.iter().map(put).collect(),
         ..CommitRecord::default()
     };
-    Ok((done.outcome, record))
+    Ok((evaluation.outcome, record))
 }

@@ -14,7 +14,7 @@ use kvstore_storage::OpenError;
 
 use crate::disk::small_files::write_atomically;
 
-pub(super) const FIRST: &str = "db-000001";
+pub(super) const FIRST_DATABASE: &str = "db-000001";
 
 pub(super) const FILE: &str = "CURRENT";
 const REMOVABLE: &str = "removable ";
@@ -31,7 +31,7 @@ pub(super) struct CurrentFile {
 
 impl CurrentFile {
     pub(super) fn first() -> Self {
-        Self { database: FIRST.to_owned(), removable: Vec::new() }
+        Self { database: FIRST_DATABASE.to_owned(), removable: Vec::new() }
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -66,7 +66,7 @@ pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
     }
     let databases = databases(root).map_err(unusable)?;
     // A first start that was cut short leaves its database without this file.
-    if text.is_none() && databases.iter().all(|name| name == FIRST) {
+    if text.is_none() && databases.iter().all(|name| name == FIRST_DATABASE) {
         return Ok(None);
     }
     let state = match text.as_deref().map(str::trim) {
@@ -74,10 +74,10 @@ pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
         Some("") => "is empty",
         Some(_) => "does not name a database",
     };
-    Err(OpenError::Incomplete(refusal(&root.join(FILE), state, &databases)))
+    Err(OpenError::Incomplete(invalid_file_message(&root.join(FILE), state, &databases)))
 }
 
-fn refusal(path: &Path, state: &str, databases: &[String]) -> String {
+fn invalid_file_message(path: &Path, state: &str, databases: &[String]) -> String {
     let path = path.display();
     let advice = match databases {
         [] => "There is no database beside it: restore a backup".to_owned(),
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_and_nothing_else_is_taken_for_a_name() {
+    fn current_file_round_trips_and_rejects_invalid_names() {
         let root = tempfile::TempDir::new().expect("a directory");
         let current = CurrentFile {
             database: "db-000012".into(),

@@ -1,4 +1,5 @@
-//! The data directory: whose it is, which format it has, who holds it, and which database in it is the current one.
+//! The data directory: whose it is, which format it has, who holds it, and which database in it is
+//! the current one.
 //!
 //! ```text
 //! LOCK          held by the process that uses the directory
@@ -6,7 +7,7 @@
 //! CURRENT       the name of the current database, from the moment that it was opened for the first time (`current.rs`)
 //! db-000001/    the tables, which keep the state; in `wal/` the write-ahead log
 //! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
-//! ARCHIVE       the place of the continuous archive, and the last record that it has (`log/archive_hold.rs`)
+//! ARCHIVE       the place of the continuous archive, and the last record that it has (`log/archive_retention.rs`)
 //! damaged/      tails that were cut off a damaged log; of a cluster's node also the log from before `cluster recover`
 //! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`crates/cluster/src/membership/divergence.rs`)
 //! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
@@ -22,8 +23,8 @@ use std::{
 
 use kvstore_storage::{
     OpenError, create_private_dir,
-    permissions::{self, Purpose},
-    shut_out_others,
+    permissions::{self, AccessPurpose},
+    remove_world_access,
 };
 use kvstore_types::Revision;
 use parking_lot::Mutex;
@@ -31,13 +32,13 @@ use parking_lot::Mutex;
 use super::{
     current::{self, CurrentFile},
     identity::{
-        Lineage, Owner, begun_at, begun_identity, check_identity, new_identity, not_ours,
-        restored_at,
+        DirectoryOwner, Lineage, bootstrap_identity, bootstrap_record, check_identity,
+        missing_identity_error, new_identity, restored_at,
     },
-    lock::{Lock, check_free, lock},
+    lock::{DirectoryLock, check_unlocked, lock},
 };
 use crate::{
-    disk::small_files::{remove_if_there, write_atomically},
+    disk::small_files::{remove_if_exists, write_atomically},
     log::wal::{RecordId, mark},
 };
 
@@ -45,37 +46,37 @@ use crate::{
 pub(crate) const RESTORING: &str = "RESTORING";
 
 /// Raft term of records written before the store joined a cluster.
-const BEGUN_TERM: u64 = 1;
+const BOOTSTRAP_TERM: u64 = 1;
 
 /// A data directory that this process holds.
 pub struct DataDirectory {
     root: PathBuf,
-    owner: Owner,
+    owner: DirectoryOwner,
     identity: String,
     /// The last revision of the backup that it was made from.
     restored_at: Option<Revision>,
-    /// See [`begun_at`].
-    begun_at: Option<RecordId>,
+    /// See [`bootstrap_record`].
+    bootstrap_record: Option<RecordId>,
     lineage: Lineage,
     current: Mutex<CurrentFile>,
     is_new: bool,
     /// `None` during a restore, which holds the lock itself.
-    lock: Option<Lock>,
+    lock: Option<DirectoryLock>,
 }
 
 impl DataDirectory {
-    pub(crate) fn open(root: &Path, owner: Owner) -> Result<Self, OpenError> {
+    pub(crate) fn open(root: &Path, owner: DirectoryOwner) -> Result<Self, OpenError> {
         let unusable = |error: io::Error| OpenError::Unusable {
             path: root.to_owned(),
             reason: error.to_string(),
         };
-        check_permissions(root, Purpose::Serve)?;
+        check_permissions(root, AccessPurpose::Serve)?;
         // Asked before anything is made: a foreign directory is left as it was.
-        refuse_others(root)?;
+        reject_foreign_directory(root)?;
         create_private_dir(root).map_err(unusable)?;
         let lock = lock(root)?;
         // And again: a restore may have begun between the two.
-        refuse_others(root)?;
+        reject_foreign_directory(root)?;
         let identity = root.join("IDENTITY");
         let was_used = identity.exists();
         if !was_used {
@@ -83,26 +84,26 @@ impl DataDirectory {
             write_atomically(&identity, &text).map_err(unusable)?;
         }
         // Left by a restore that was cut short after its last file. Another restore would take it for leave to begin anew.
-        remove_if_there(&root.join(RESTORING)).map_err(unusable)?;
+        remove_if_exists(&root.join(RESTORING)).map_err(unusable)?;
         let text = fs::read_to_string(&identity).map_err(unusable)?;
         let (identity, restored_at) =
             (check_identity(root, &text, Some(owner))?, restored_at(&text));
-        let named = current::read(root)?;
-        let is_new = named.is_none();
-        let current = named.unwrap_or_else(CurrentFile::first);
+        let current_file = current::read(root)?;
+        let is_new = current_file.is_none();
+        let current = current_file.unwrap_or_else(CurrentFile::first);
         if is_new && was_used && !root.join(&current.database).exists() {
             tracing::warn!(
                 path = %root.display(),
                 "this data directory was used before, and there is no database in it: the store begins empty. If it held data, stop and restore a backup"
             );
         }
-        shut_out_others(root);
+        remove_world_access(root);
         Ok(Self {
             root: root.to_owned(),
             owner,
             identity,
             restored_at,
-            begun_at: begun_at(&text),
+            bootstrap_record: bootstrap_record(&text),
             lineage: Lineage::parse(&text),
             current: Mutex::new(current),
             is_new,
@@ -114,10 +115,10 @@ impl DataDirectory {
     pub(super) fn restoring(root: &Path, identity: &str) -> Self {
         Self {
             root: root.to_owned(),
-            owner: Owner::Node,
+            owner: DirectoryOwner::Standalone,
             identity: identity.to_owned(),
             restored_at: None,
-            begun_at: None,
+            bootstrap_record: None,
             lineage: Lineage::default(),
             current: Mutex::new(CurrentFile::first()),
             is_new: false,
@@ -133,7 +134,7 @@ impl DataDirectory {
         &self.root
     }
 
-    pub(crate) const fn owner(&self) -> Owner {
+    pub(crate) const fn owner(&self) -> DirectoryOwner {
         self.owner
     }
 
@@ -147,7 +148,7 @@ impl DataDirectory {
     }
 
     /// Notes that the current database was opened: from now on it must be there, and copies beside it are not needed any more.
-    pub(crate) fn opened(&self) -> io::Result<()> {
+    pub(crate) fn mark_opened(&self) -> io::Result<()> {
         if self.is_new {
             self.current.lock().write(&self.root)?;
         }
@@ -168,27 +169,39 @@ impl DataDirectory {
     }
 
     /// The last record that the data had before a cluster began with them.
-    pub(crate) const fn begun_at(&self) -> Option<RecordId> {
-        self.begun_at
+    pub(crate) const fn bootstrap_record(&self) -> Option<RecordId> {
+        self.bootstrap_record
     }
 
     /// Whether a cluster begins with these data up to this record.
-    pub(crate) fn begins_with(&self, record: RecordId) -> bool {
-        self.begun_at == Some(record)
+    pub(crate) fn is_bootstrap_record(&self, record: RecordId) -> bool {
+        self.bootstrap_record == Some(record)
     }
 
     /// A record as the cluster's log names it.
-    pub(crate) fn as_entry(&self, record: RecordId) -> RecordId {
-        if self.begins_with(record) { RecordId { run: BEGUN_TERM, ..record } } else { record }
+    pub(crate) fn to_raft_id(&self, record: RecordId) -> RecordId {
+        if self.is_bootstrap_record(record) {
+            RecordId { incarnation: BOOTSTRAP_TERM, ..record }
+        } else {
+            record
+        }
     }
 
     /// Makes the data those of a node that begins a cluster, from the moment the rename is on disk.
-    pub(crate) fn begin_cluster(&self, id: &str, origin: &str, end: RecordId) -> io::Result<()> {
+    pub(crate) fn bootstrap_cluster(
+        &self,
+        id: &str,
+        origin: &str,
+        end: RecordId,
+    ) -> io::Result<()> {
         let lineage = Lineage {
             origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(),
             ..self.lineage.clone()
         };
-        write_atomically(&self.root.join("IDENTITY"), &(begun_identity(id, end) + &lineage.lines()))
+        write_atomically(
+            &self.root.join("IDENTITY"),
+            &(bootstrap_identity(id, end) + &lineage.lines()),
+        )
     }
 
     /// Where copies are made that are not kept.
@@ -197,12 +210,12 @@ impl DataDirectory {
     }
 
     /// Where cut tails are put.
-    pub(crate) fn damaged(&self) -> PathBuf {
+    pub(crate) fn quarantine_dir(&self) -> PathBuf {
         self.root.join("damaged")
     }
 
     /// Moves a copy in that lies in this directory, under a name of its own. It is not current yet.
-    pub(crate) fn take_over(&self, copy: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn adopt_snapshot(&self, snapshot: &Path) -> io::Result<PathBuf> {
         let name = current::next_name(&self.root)?;
         let next = self.root.join(&name);
         let mut current = self.current.lock();
@@ -210,7 +223,7 @@ impl DataDirectory {
         // Before the move: what a crash leaves of the copy goes at the next start.
         current.write(&self.root)?;
         drop(current);
-        fs::rename(copy, &next)?;
+        fs::rename(snapshot, &next)?;
         File::open(&self.root)?.sync_all()?;
         Ok(next)
     }
@@ -232,9 +245,9 @@ impl DataDirectory {
         Ok(())
     }
 
-    pub(crate) fn discard(&self, copy: &Path) {
-        if let Err(error) = fs::remove_dir_all(copy) {
-            tracing::warn!(path = %copy.display(), %error, "a copy that is not needed could not be removed; remove it by hand");
+    pub(crate) fn discard(&self, dir: &Path) {
+        if let Err(error) = fs::remove_dir_all(dir) {
+            tracing::warn!(path = %dir.display(), %error, "a copy that is not needed could not be removed; remove it by hand");
         }
     }
 
@@ -259,14 +272,14 @@ impl DataDirectory {
 }
 
 /// Refuses a data directory that this process may not use as a whole. What it can't look into seems to be missing.
-pub(crate) fn check_permissions(root: &Path, purpose: Purpose) -> Result<(), OpenError> {
+pub(crate) fn check_permissions(root: &Path, purpose: AccessPurpose) -> Result<(), OpenError> {
     let databases = current::databases(root).unwrap_or_default();
     let files = ["LOCK", "IDENTITY", current::FILE, mark::FILE].map(str::to_owned);
     permissions::check(root, files.into_iter().chain(databases), purpose)
 }
 
 /// Refuses a directory that holds something else than a store's data.
-fn refuse_others(root: &Path) -> Result<(), OpenError> {
+fn reject_foreign_directory(root: &Path) -> Result<(), OpenError> {
     let unusable = |reason: String| OpenError::Unusable { path: root.to_owned(), reason };
     if root.join("IDENTITY").exists() {
         return Ok(());
@@ -274,9 +287,9 @@ fn refuse_others(root: &Path) -> Result<(), OpenError> {
     if root.join(RESTORING).exists() {
         return Err(unusable("a restore into it was not finished; run it again".to_owned()));
     }
-    match holds_foreign_files(root) {
+    match contains_foreign_files(root) {
         Ok(false) => Ok(()),
-        Ok(true) => Err(not_ours(root)),
+        Ok(true) => Err(missing_identity_error(root)),
         Err(error) => Err(unusable(error.to_string())),
     }
 }
@@ -287,33 +300,33 @@ pub(crate) struct DirectoryView {
     /// The current database; `None` where none was ever opened.
     pub(crate) database: Option<PathBuf>,
     /// Keeps other processes out of the directory.
-    pub(crate) _lock: Option<Lock>,
+    pub(crate) _lock: Option<DirectoryLock>,
 }
 
 /// The identity of the store in a data directory that no process uses. Nothing is changed.
 pub fn identify(root: &Path) -> Result<String, OpenError> {
-    look(root).map(|look| look.identity)
+    inspect(root).map(|view| view.identity)
 }
 
-pub(crate) fn look(root: &Path) -> Result<DirectoryView, OpenError> {
+pub(crate) fn inspect(root: &Path) -> Result<DirectoryView, OpenError> {
     let unusable =
         |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
-    check_permissions(root, Purpose::Read)?;
+    check_permissions(root, AccessPurpose::Read)?;
     let identity = match fs::read_to_string(root.join("IDENTITY")) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound && root.is_dir() => {
-            return Err(not_ours(root));
+            return Err(missing_identity_error(root));
         }
         Err(error) => return Err(unusable(error)),
     };
-    let lock = check_free(root)?;
+    let lock = check_unlocked(root)?;
     let identity = check_identity(root, &identity, None)?;
     let database = current::read(root)?.map(|current| root.join(current.database));
     Ok(DirectoryView { identity, database, _lock: lock })
 }
 
 /// Whether the directory exists and holds anything but what an interrupted first start leaves.
-pub(crate) fn holds_foreign_files(root: &Path) -> io::Result<bool> {
+pub(crate) fn contains_foreign_files(root: &Path) -> io::Result<bool> {
     match fs::read_dir(root) {
         Ok(files) => {
             let names: Vec<_> =

@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 use crate::log::wal::mark::FILE;
 
 /// The last acknowledged sequence number of a database, if there is a mark of this format for it.
-pub(crate) fn acknowledged(database: &Path, store: &str) -> Option<u64> {
+pub(crate) fn acknowledged_sequence(database: &Path, store: &str) -> Option<u64> {
     let name = database.file_name()?.to_str()?;
     let text = fs::read_to_string(database.parent()?.join(FILE)).ok()?;
     let rest = text.strip_prefix(&format!("kvstore mark 1\nstore {store}\ndatabase {name}\n"))?;

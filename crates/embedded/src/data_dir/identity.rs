@@ -17,23 +17,23 @@ const ABANDONS: &str = "abandons record ";
 const REVISION_FLOOR: &str = "revisions continue above ";
 const KEEPS_TOKENS: &str = "keeps tokens";
 const AT_REVISION: &str = " at revision ";
-const BEGUN_AT: &str = "begun at record ";
+const BOOTSTRAPPED_AT: &str = "begun at record ";
 /// The format of the directories of a cluster's nodes: the state is the same, and the log is the cluster's, in `raft/`.
 const CLUSTER_FORMAT: u32 = 3;
 
 /// What orders the writes to a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Owner {
+pub(crate) enum DirectoryOwner {
     /// The process that has it.
-    Node,
+    Standalone,
     /// The nodes of a cluster, of which it is one.
     Cluster,
 }
 
-impl Owner {
+impl DirectoryOwner {
     const fn format(self) -> u32 {
         match self {
-            Self::Node => DATA_FORMAT,
+            Self::Standalone => DATA_FORMAT,
             Self::Cluster => CLUSTER_FORMAT,
         }
     }
@@ -42,7 +42,7 @@ impl Owner {
 /// Whether a restored store keeps the API tokens of the original store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Tokens {
+pub enum TokenPolicy {
     #[default]
     Drop,
     Keep,
@@ -59,7 +59,7 @@ pub(crate) struct Lineage {
     pub(crate) abandoned: Option<RecordId>,
     /// Other stores may have issued revisions up to this one, so the restored store skips past it.
     pub(crate) revision_floor: Option<Revision>,
-    pub(crate) tokens: Tokens,
+    pub(crate) tokens: TokenPolicy,
 }
 
 impl Lineage {
@@ -76,22 +76,22 @@ impl Lineage {
                 .find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok())
                 .map(Revision),
             tokens: if text.lines().any(|line| line.trim() == KEEPS_TOKENS) {
-                Tokens::Keep
+                TokenPolicy::Keep
             } else {
-                Tokens::Drop
+                TokenPolicy::Drop
             },
         }
     }
 
     pub(crate) fn lines(&self) -> String {
         let record = |label: &str, record: Option<RecordId>| {
-            record.map(|RecordId { number, run }| format!("{label}{number} {run}\n"))
+            record.map(|RecordId { number, incarnation: run }| format!("{label}{number} {run}\n"))
         };
         let optional = [
             record(CONTINUES, self.continued),
             record(ABANDONS, self.abandoned),
             self.revision_floor.map(|revision| format!("{REVISION_FLOOR}{revision}\n")),
-            (self.tokens == Tokens::Keep).then(|| format!("{KEEPS_TOKENS}\n")),
+            (self.tokens == TokenPolicy::Keep).then(|| format!("{KEEPS_TOKENS}\n")),
         ];
         self.origins
             .iter()
@@ -110,7 +110,7 @@ pub fn cluster_name(number: u32) -> String {
 pub(crate) fn check_identity(
     root: &Path,
     text: &str,
-    owner: Option<Owner>,
+    owner: Option<DirectoryOwner>,
 ) -> Result<String, OpenError> {
     let format = text
         .lines()
@@ -118,38 +118,41 @@ pub(crate) fn check_identity(
     let unusable =
         |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
     match format {
-        Some(CLUSTER_FORMAT) if owner == Some(Owner::Node) => {
+        Some(CLUSTER_FORMAT) if owner == Some(DirectoryOwner::Standalone) => {
             Err(unusable("it belongs to a node of a cluster, which is started with REPLICA_NODES"))
         }
-        Some(1 | DATA_FORMAT) if owner == Some(Owner::Cluster) => Err(unusable(
+        Some(1 | DATA_FORMAT) if owner == Some(DirectoryOwner::Cluster) => Err(unusable(
             "it holds the data of a single node, and REPLICA_NODES asks for one of a cluster: see `kvstore cluster init`",
         )),
         // The start that converts the data raises it (`format_1.rs`).
         Some(1 | DATA_FORMAT | CLUSTER_FORMAT) => {
             let id = text.lines().find_map(|line| line.strip_prefix("id "));
-            id.map(|id| id.trim().to_owned()).ok_or_else(|| not_ours(root))
+            id.map(|id| id.trim().to_owned()).ok_or_else(|| missing_identity_error(root))
         }
         Some(found) if found > CLUSTER_FORMAT => {
-            Err(OpenError::Newer { path: root.to_owned(), found, known: CLUSTER_FORMAT })
+            Err(OpenError::Newer { path: root.to_owned(), found, supported: CLUSTER_FORMAT })
         }
-        _ => Err(not_ours(root)),
+        _ => Err(missing_identity_error(root)),
     }
 }
 
 /// The identity of a node that begins a cluster with what it has: up to this record of another log.
-pub(crate) fn begun_identity(id: &str, RecordId { number, run }: RecordId) -> String {
-    format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BEGUN_AT}{number} {run}\n")
+pub(crate) fn bootstrap_identity(
+    id: &str,
+    RecordId { number, incarnation: run }: RecordId,
+) -> String {
+    format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BOOTSTRAPPED_AT}{number} {run}\n")
 }
 
 /// The last record of the log that the data had before the cluster began with them.
-pub(crate) fn begun_at(text: &str) -> Option<RecordId> {
-    record_after(text, BEGUN_AT)
+pub(crate) fn bootstrap_record(text: &str) -> Option<RecordId> {
+    record_after(text, BOOTSTRAPPED_AT)
 }
 
-fn record_after(text: &str, words: &str) -> Option<RecordId> {
+fn record_after(text: &str, prefix: &str) -> Option<RecordId> {
     let (number, run) =
-        text.lines().find_map(|line| line.strip_prefix(words))?.trim().split_once(' ')?;
-    Some(RecordId { number: number.parse().ok()?, run: run.parse().ok()? })
+        text.lines().find_map(|line| line.strip_prefix(prefix))?.trim().split_once(' ')?;
+    Some(RecordId { number: number.parse().ok()?, incarnation: run.parse().ok()? })
 }
 
 pub fn new_id() -> io::Result<String> {
@@ -168,15 +171,15 @@ pub(crate) fn restored_at(text: &str) -> Option<Revision> {
 }
 
 /// The text of a new identity, and its id.
-pub(crate) fn new_identity(owner: Owner) -> io::Result<(String, String)> {
+pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<(String, String)> {
     let id = new_id()?;
     Ok((format!("kvstore format {}\nid {id}\n", owner.format()), id))
 }
 
 /// What to say of a directory without an identity.
-pub(crate) fn not_ours(root: &Path) -> OpenError {
+pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
     if !current::databases(root).is_ok_and(|databases| !databases.is_empty()) {
-        return OpenError::NotOurs(root.to_owned());
+        return OpenError::NotADataDir(root.to_owned());
     }
     OpenError::Incomplete(format!(
         "{} is missing or garbled, and databases lie beside it. Nothing was changed. If the directory was copied, copy it again; else restore \

@@ -9,11 +9,11 @@ mod lock;
 pub(crate) mod open_errors;
 mod unwritten;
 
-pub(crate) use self::from_backup::{RestoreTarget, holds_store};
+pub(crate) use self::from_backup::{RestoreTarget, contains_store};
 pub use self::{
-    from_backup::Restored,
-    identity::{Tokens, new_id},
+    from_backup::RestoredStore,
+    identity::{TokenPolicy, new_id},
 };
 
 /// The folder of a cluster's log in a data directory.
-pub const RAFT: &str = "raft";
+pub const RAFT_DIR: &str = "raft";

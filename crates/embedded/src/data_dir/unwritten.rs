@@ -6,59 +6,63 @@ use std::{fs, path::Path};
 use kvstore_types::Revision;
 
 use super::{
-    current::{self, FIRST},
+    current::{self, FIRST_DATABASE},
     data_directory::RESTORING,
-    identity::{Owner, check_identity},
+    identity::{DirectoryOwner, check_identity},
 };
 use crate::{
     disk::reserve,
     durable::read_only::ReadOnlyDatabase,
     limits::CHECK_MEMORY_MB,
     log::{
-        archive_hold,
-        wal::mark::{self, Marked},
+        archive_retention,
+        wal::mark::{self, StoredHighWaterMark},
     },
-    tables::Tables,
+    storage_engine::StorageEngine,
 };
 
 /// What a start makes. Any other file may be the only copy of something.
-const MADE_BY_A_START: [&str; 9] = [
+const STARTUP_FILES: [&str; 9] = [
     "LOCK",
     "IDENTITY",
     current::FILE,
     mark::FILE,
-    archive_hold::FILE,
+    archive_retention::FILE,
     reserve::FILE,
     reserve::INODES,
-    FIRST,
+    FIRST_DATABASE,
     RESTORING,
 ];
 
 /// Whether a data directory that no server uses holds such a store. Tables, log and mark must all say so: each may have been lost by itself.
-pub(super) fn is_unwritten<T: Tables>(root: &Path) -> bool {
+pub(super) fn is_unwritten<T: StorageEngine>(root: &Path) -> bool {
     // What can't be read may hold anything.
-    look::<T>(root).unwrap_or(false)
+    check_unwritten::<T>(root).unwrap_or(false)
 }
 
-fn look<T: Tables>(root: &Path) -> Option<bool> {
+fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
     for file in fs::read_dir(root).ok()? {
         let name = file.ok()?.file_name();
         // Checkpoints are copies of the tables, which a start removes. A volume has lost+found, which a restore leaves alone.
         if name != "checkpoints"
             && name != "lost+found"
-            && !MADE_BY_A_START.iter().any(|known| name == *known)
+            && !STARTUP_FILES.iter().any(|known| name == *known)
         {
             return Some(false);
         }
     }
-    let store =
-        check_identity(root, &fs::read_to_string(root.join("IDENTITY")).ok()?, Some(Owner::Node))
-            .ok()?;
+    let store = check_identity(
+        root,
+        &fs::read_to_string(root.join("IDENTITY")).ok()?,
+        Some(DirectoryOwner::Standalone),
+    )
+    .ok()?;
     let database = root.join(current::read(root).ok()??.database);
-    let marked = Marked::read(root, &store, &database).ok()?;
+    let high_water_mark = StoredHighWaterMark::read(root, &store, &database).ok()?;
     let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
-    let reached = opened.reached().ok()?;
+    let reached = opened.applied_position().ok()?;
     // Every entry that is stored moves the revision, and nothing moves it back.
-    let is_whole = opened.log.damage().is_none() && marked.missing(reached).is_none();
-    Some(is_whole && reached.position.revision == Revision(0))
+    let is_intact =
+        opened.log.corruption().is_none() && high_water_mark.describe_missing(reached).is_none();
+    Some(is_intact && reached.position.revision == Revision(0))
 }

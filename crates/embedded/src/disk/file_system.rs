@@ -7,23 +7,23 @@ const EXT4: u64 = 0xef53;
 const XFS: u64 = 0x5846_5342;
 const BTRFS: u64 = 0x9123_683e;
 
-fn kind(dir: &Path) -> Option<u64> {
+fn file_system_type(dir: &Path) -> Option<u64> {
     Some(rustix::fs::statfs(dir).ok()?.f_type as u64 & 0xffff_ffff)
 }
 
 /// Whether it writes a block again where it is: ext4 and XFS. Others write each block to a new place
 /// (btrfs, ZFS), or have no disk.
 pub(crate) fn overwrites_in_place(dir: &Path) -> bool {
-    kind(dir).is_some_and(|kind| [EXT4, XFS].contains(&kind))
+    file_system_type(dir).is_some_and(|kind| [EXT4, XFS].contains(&kind))
 }
 
 /// Whether what was preallocated stays allocated where a file ends before it: Btrfs.
 pub(crate) fn keeps_preallocated(dir: &Path) -> bool {
-    kind(dir) == Some(BTRFS)
+    file_system_type(dir) == Some(BTRFS)
 }
 
 /// Whether a file can have a second name (a hard link). FAT and exFAT have none. Leaves nothing in the directory.
-pub(crate) fn takes_links(dir: &Path) -> bool {
+pub(crate) fn supports_hard_links(dir: &Path) -> bool {
     let (file, link) = (dir.join("link-probe"), dir.join("link-probe-2"));
     let is_linked = fs::write(&file, "").and_then(|()| fs::hard_link(&file, &link)).is_ok();
     // What is there already would be a link that was made.
@@ -34,10 +34,10 @@ pub(crate) fn takes_links(dir: &Path) -> bool {
 
 /// Whether it tells the disk of freed blocks as it frees them, and lets writers wait for that: an ext4 that is mounted with `discard`.
 /// Others trim in the background.
-pub fn trims_at_once(dir: &Path) -> bool {
-    let Ok(found) = fs::metadata(dir) else { return false };
-    let (major, minor) = (rustix::fs::major(found.dev()), rustix::fs::minor(found.dev()));
-    kind(dir) == Some(EXT4)
+pub fn trims_synchronously(dir: &Path) -> bool {
+    let Ok(metadata) = fs::metadata(dir) else { return false };
+    let (major, minor) = (rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));
+    file_system_type(dir) == Some(EXT4)
         && fs::read_to_string("/proc/self/mountinfo")
             .is_ok_and(|mounts| has_discard(&mounts, &format!("{major}:{minor}")))
 }
@@ -45,8 +45,8 @@ pub fn trims_at_once(dir: &Path) -> bool {
 /// A line is `22 27 254:0 / /mnt rw - ext4 /dev/vda rw,discard`, by `proc_pid_mountinfo(5)`: the device is the third word, the file
 /// system's own options are the last.
 fn has_discard(mounts: &str, device: &str) -> bool {
-    let of_device = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
-    let mut options = of_device
+    let device_mounts = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
+    let mut options = device_mounts
         .filter_map(|line| line.split(' ').next_back())
         .flat_map(|options| options.split(','));
     options.any(|option| option == "discard")
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_that_trims_at_once_is_found_among_the_mounts() {
+    fn finds_discard_option_in_mountinfo() {
         let mounts = "27 1 254:0 / / rw,relatime - ext4 /dev/vda rw,discard,resuid=7\n\
             28 27 254:1 / /a rw,discard - ext4 /dev/vdb rw,nodiscard\n";
         assert!(has_discard(mounts, "254:0"));

@@ -6,77 +6,81 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::Shortage;
+use kvstore_storage::DiskShortage;
 
 use crate::{engine::WriteAvailability, log::wal::SEGMENT_BYTES};
 
 /// How long an answer of the system counts.
-const FRESH: Duration = Duration::from_millis(100);
+const CACHE_DURATION: Duration = Duration::from_millis(100);
 
 /// With fewer free inodes only deletes are taken: the engine makes a new file for each table.
 const FREE_INODES_MIN: u64 = 64;
 
 /// How many bytes of old log files must be deleted so that the next log file fits above the free-space threshold. Deleting them only below
 /// the threshold would reject writes once for every new file.
-pub const fn bytes_to_free(floor_bytes: u64, free_bytes: u64) -> u64 {
-    floor_bytes.saturating_add(SEGMENT_BYTES + SEGMENT_BYTES / 4).saturating_sub(free_bytes)
+pub const fn bytes_to_free(threshold_bytes: u64, free_bytes: u64) -> u64 {
+    threshold_bytes.saturating_add(SEGMENT_BYTES + SEGMENT_BYTES / 4).saturating_sub(free_bytes)
 }
 
 /// The disk that holds the data directory.
-pub(crate) struct Space {
+pub(crate) struct FreeSpaceMonitor {
     path: PathBuf,
-    floor_bytes: u64,
+    threshold_bytes: u64,
     started: Instant,
     /// The last answer; before the first one, as much as could be.
     free: AtomicU64,
     /// Free inodes, likewise. File systems that make them as they are needed have no number.
     free_inodes: AtomicU64,
     /// When `free` was asked, in milliseconds since `started`; 0 for never.
-    asked: AtomicU64,
+    measured_at: AtomicU64,
 }
 
-impl Space {
-    pub(crate) fn new(path: PathBuf, floor_bytes: u64) -> Self {
+impl FreeSpaceMonitor {
+    pub(crate) fn new(path: PathBuf, threshold_bytes: u64) -> Self {
         Self {
             path,
-            floor_bytes,
+            threshold_bytes,
             started: Instant::now(),
             free: AtomicU64::new(u64::MAX),
             free_inodes: AtomicU64::new(u64::MAX),
-            asked: AtomicU64::new(0),
+            measured_at: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn room(&self) -> WriteAvailability {
-        let floor_bytes = self.floor_bytes;
-        if self.free_bytes() < floor_bytes {
-            return WriteAvailability::Low(Shortage::Space { floor_bytes });
+    pub(crate) fn write_availability(&self) -> WriteAvailability {
+        let threshold_bytes = self.threshold_bytes;
+        if self.free_bytes() < threshold_bytes {
+            return WriteAvailability::Low(DiskShortage::Space { min_free_bytes: threshold_bytes });
         }
         let free = self.free_inodes.load(Ordering::Relaxed);
         if free < FREE_INODES_MIN {
-            WriteAvailability::Low(Shortage::Inodes { free })
+            WriteAvailability::Low(DiskShortage::Inodes { free })
         } else {
-            WriteAvailability::Enough
+            WriteAvailability::Available
         }
     }
 
-    pub(crate) const fn floor_bytes(&self) -> u64 {
-        self.floor_bytes
+    pub(crate) const fn threshold_bytes(&self) -> u64 {
+        self.threshold_bytes
     }
 
     /// See [`bytes_to_free`].
     pub(crate) fn missing_bytes(&self) -> u64 {
-        bytes_to_free(self.floor_bytes, self.free_bytes())
+        bytes_to_free(self.threshold_bytes, self.free_bytes())
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
         let now =
             u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
-        let asked = self.asked.load(Ordering::Relaxed);
-        let is_fresh = asked != 0 && now.saturating_sub(asked) < FRESH.as_millis() as u64;
+        let measured_at = self.measured_at.load(Ordering::Relaxed);
+        let is_fresh =
+            measured_at != 0 && now.saturating_sub(measured_at) < CACHE_DURATION.as_millis() as u64;
         // Of several that find it stale, one asks.
         if is_fresh
-            || self.asked.compare_exchange(asked, now, Ordering::AcqRel, Ordering::Relaxed).is_err()
+            || self
+                .measured_at
+                .compare_exchange(measured_at, now, Ordering::AcqRel, Ordering::Relaxed)
+                .is_err()
         {
             return self.free.load(Ordering::Relaxed);
         }
@@ -104,10 +108,10 @@ mod tests {
 
     /// Writes that came while the first answer was still awaited were refused: the disk was taken for full.
     #[test]
-    fn a_disk_that_another_write_is_asking_about_is_not_taken_for_full() {
-        let space = Space::new("/".into(), 1);
+    fn disk_is_not_considered_full_before_first_measurement() {
+        let space = FreeSpaceMonitor::new("/".into(), 1);
         // Another thread has begun to ask, and has no answer yet.
-        space.asked.store(1, Ordering::Relaxed);
-        assert_eq!(space.room(), WriteAvailability::Enough);
+        space.measured_at.store(1, Ordering::Relaxed);
+        assert_eq!(space.write_availability(), WriteAvailability::Available);
     }
 }

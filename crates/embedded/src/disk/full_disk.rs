@@ -14,58 +14,58 @@ use parking_lot::Mutex;
 use crate::stop_signal::StopSignal;
 
 /// Between two attempts of a write that waits.
-const RETRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// RocksDB looks every 5 seconds whether it can go on after a full disk, and flushes before it does.
 const RECOVERY_MAX: Duration = Duration::from_secs(8);
 /// How often it is tried whether the disk has room.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Since when the disk has had room, though writes are refused.
-struct Probes {
+struct ProbeState {
     last: Instant,
-    has_room_since: Option<Instant>,
+    has_space_since: Option<Instant>,
 }
 
 /// Whether the disk took the last write.
 #[derive(Default)]
 pub(crate) struct FullDisk {
-    is_refusing: AtomicBool,
+    is_rejecting: AtomicBool,
     is_waiting: AtomicBool,
     /// What the system said.
     reason: Mutex<String>,
     signal: StopSignal,
-    probes: Mutex<Option<Probes>>,
+    probes: Mutex<Option<ProbeState>>,
     is_stuck: AtomicBool,
 }
 
 impl FullDisk {
     /// Notes that there was no room for a write.
-    pub(crate) fn refuse(&self, reason: &str) {
+    pub(crate) fn record_failure(&self, reason: &str) {
         reason.clone_into(&mut self.reason.lock());
-        self.is_refusing.store(true, Ordering::Release);
+        self.is_rejecting.store(true, Ordering::Release);
     }
 
     /// Notes that a write succeeded.
-    pub(crate) fn accept(&self) {
-        if self.is_refusing.load(Ordering::Relaxed) {
-            self.is_refusing.store(false, Ordering::Release);
+    pub(crate) fn record_success(&self) {
+        if self.is_rejecting.load(Ordering::Relaxed) {
+            self.is_rejecting.store(false, Ordering::Release);
             *self.probes.lock() = None;
         }
     }
 
     /// Whether the engine refuses writes though the disk has had room for so long that it would have recovered. After some errors, such as that
     /// of a quota, RocksDB never does: it has to be opened again.
-    pub(crate) fn find_stuck(&self, has_room: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn detect_stuck(&self, has_space: impl FnOnce() -> bool) -> bool {
         let mut probes = self.probes.lock();
         let now = Instant::now();
-        if probes.as_ref().is_none_or(|probes| now - probes.last >= PROBE_EVERY) {
-            let since = probes.as_ref().and_then(|probes| probes.has_room_since);
-            *probes = Some(Probes {
+        if probes.as_ref().is_none_or(|probes| now - probes.last >= PROBE_INTERVAL) {
+            let since = probes.as_ref().and_then(|probes| probes.has_space_since);
+            *probes = Some(ProbeState {
                 last: now,
-                has_room_since: has_room().then(|| since.unwrap_or(now)),
+                has_space_since: has_space().then(|| since.unwrap_or(now)),
             });
         }
-        let since = probes.as_ref().and_then(|probes| probes.has_room_since);
+        let since = probes.as_ref().and_then(|probes| probes.has_space_since);
         let is_stuck = since.is_some_and(|since| now - since >= RECOVERY_MAX);
         if is_stuck {
             self.is_stuck.store(true, Ordering::Release);
@@ -78,20 +78,20 @@ impl FullDisk {
     }
 
     /// What the system said, if the last write was refused.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        self.is_refusing.load(Ordering::Acquire).then(|| self.reason.lock().clone())
+    pub(crate) fn rejection_reason(&self) -> Option<String> {
+        self.is_rejecting.load(Ordering::Acquire).then(|| self.reason.lock().clone())
     }
 
     /// The same while a write that is in the log waits: until it is applied, no other can be.
-    pub(crate) fn blocks(&self) -> Option<String> {
+    pub(crate) fn blocking_reason(&self) -> Option<String> {
         self.is_waiting.load(Ordering::Acquire).then(|| self.reason.lock().clone())
     }
 
     /// Waits before the next attempt of a write that is in the log. `false` once the store is to stop.
     pub(crate) fn wait(&self, reason: &str) -> bool {
-        self.refuse(reason);
+        self.record_failure(reason);
         self.is_waiting.store(true, Ordering::Release);
-        self.signal.wait(RETRY_EVERY)
+        self.signal.wait(RETRY_INTERVAL)
     }
 
     pub(crate) fn end_wait(&self) {
@@ -105,6 +105,6 @@ impl FullDisk {
 }
 
 /// Whether an error says that there is no room: no free blocks or inodes, or a quota.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-pub(crate) fn remove_if_there(file: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(file: &Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -18,63 +18,65 @@ use super::{
 };
 use crate::{
     checkpoint,
-    data_dir::identity::{Lineage, Owner, cluster_name},
-    engine::{Engine, RoleOfNode, WriteAvailability},
+    data_dir::identity::{DirectoryOwner, Lineage, cluster_name},
+    engine::{ArchiveRoleFn, Engine, WriteAvailability},
     log::{
-        archive_hold::{ArchiveHold, Note},
+        archive_retention::{ArchiveProgress, ArchiveRetention},
         change_feed::ChangeFeed,
         commit_record::CommitRecord,
         wal::{LogOffset, Record, RecordId},
     },
-    tables::Tables,
+    storage_engine::StorageEngine,
 };
 
 /// What a record takes in memory beside its heads and values, about.
-const RECORD_BYTES: u64 = 128;
+const RECORD_OVERHEAD_BYTES: u64 = 128;
 
-pub(super) struct EngineSource<E, T> {
+pub(super) struct EngineArchiveSource<E, T> {
     /// Before the engine, which holds the data directory until the database is closed.
     database: Arc<ArcSwap<Database<T>>>,
     feed: Arc<ChangeFeed>,
     engine: Arc<E>,
-    hold: Arc<ArchiveHold>,
-    owner: Owner,
+    retention: Arc<ArchiveRetention>,
+    owner: DirectoryOwner,
     lineage: Lineage,
-    begun_at: Option<RecordId>,
-    role: RoleOfNode,
+    bootstrap_record: Option<RecordId>,
+    role: ArchiveRoleFn,
     /// Where the last read began and ended, each with the record before it: the next one begins at either, mostly.
     offsets: Mutex<Vec<(RecordId, LogOffset)>>,
 }
 
-impl<E: Engine, T: Tables> EngineSource<E, T> {
+impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
     pub(super) fn new(
         engine: &Arc<E>,
         database: &Arc<ArcSwap<Database<T>>>,
         context: &EngineContext,
-        role: RoleOfNode,
+        role: ArchiveRoleFn,
     ) -> Option<Self> {
         Some(Self {
             database: Arc::clone(database),
             feed: engine.change_feed()?,
             engine: Arc::clone(engine),
-            hold: context.archive.clone()?,
+            retention: context.archive.clone()?,
             owner: context.directory.owner(),
             lineage: context.directory.lineage().clone(),
-            begun_at: context.directory.begun_at(),
+            bootstrap_record: context.directory.bootstrap_record(),
             role,
             offsets: Mutex::default(),
         })
     }
 
     fn cluster(&self) -> Option<u32> {
-        (self.owner == Owner::Cluster).then(|| self.feed.end().store)
+        (self.owner == DirectoryOwner::Cluster).then(|| self.feed.end().store)
     }
 
     /// Gives ids as an archive names them.
-    fn naming(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
+    fn id_mapper(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
         let (cluster, continued) = (self.cluster(), self.lineage.continued);
         move |id| match (cluster, continued) {
-            (Some(cluster), _) => RecordId { run: (u64::from(cluster) << 32) ^ id.run, ..id },
+            (Some(cluster), _) => {
+                RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
+            }
             // Restored tables name it as the store did that made them.
             (None, Some(continued)) if continued.number == id.number => continued,
             (None, _) => id,
@@ -82,7 +84,7 @@ impl<E: Engine, T: Tables> EngineSource<E, T> {
     }
 }
 
-impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
+impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     fn name(&self) -> Option<String> {
         match self.cluster() {
             None => self.engine.identity(),
@@ -95,16 +97,16 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
     }
 
     fn inherited_until(&self, origin: &str) -> Option<u64> {
-        let is = |name: Option<&String>| name.is_some_and(|name| name == origin);
+        let is_origin = |name: Option<&String>| name.is_some_and(|name| name == origin);
         let restored = self
             .lineage
             .continued
-            .filter(|_| is(self.lineage.origins.first()))
+            .filter(|_| is_origin(self.lineage.origins.first()))
             .map(|record| record.number);
         // `cluster init` and `cluster recover` each add one record that the origin never had.
         restored.or(self
-            .begun_at
-            .filter(|_| is(self.lineage.origins.last()))
+            .bootstrap_record
+            .filter(|_| is_origin(self.lineage.origins.last()))
             .map(|record| record.number.saturating_sub(1)))
     }
 
@@ -116,41 +118,48 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
         (self.role)()
     }
 
-    fn end(&self) -> (RecordId, Position) {
+    fn last_applied(&self) -> (RecordId, Position) {
         let end = self.feed.end();
-        (self.naming()(RecordId { number: end.record, run: end.run }), self.engine.position())
+        (
+            self.id_mapper()(RecordId { number: end.record, incarnation: end.run }),
+            self.engine.position(),
+        )
     }
 
     fn written_bytes(&self) -> u64 {
-        self.database.load().log.figures().written_bytes()
+        self.database.load().log.stats().written_bytes()
     }
 
     fn resume_points(&self) -> Vec<RecordId> {
-        let opened_at = self.cluster().is_none().then(|| self.naming()(self.feed.opened_at()));
-        let noted = self.hold.note().and_then(|note| note.archived);
-        [noted, opened_at, self.lineage.continued].into_iter().flatten().collect()
+        let opened_at = self.cluster().is_none().then(|| self.id_mapper()(self.feed.opened_at()));
+        let saved = self.retention.progress().and_then(|note| note.archived);
+        [saved, opened_at, self.lineage.continued].into_iter().flatten().collect()
     }
 
     fn read_after(&self, after: RecordId, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError> {
-        let (name, (history, readable)) = (self.naming(), self.feed.history());
-        let end = name(RecordId { number: readable.end.record, run: readable.end.run });
+        let (to_archive_id, (history, readable)) = (self.id_mapper(), self.feed.history());
+        let end =
+            to_archive_id(RecordId { number: readable.end.record, incarnation: readable.end.run });
         if after == end {
             return Ok(Vec::new());
         }
         if after.number >= end.number || after.number < readable.after {
             return Err(EngineError::Purged);
         }
-        let known = self
+        let cached_offset = self
             .offsets
             .lock()
             .iter()
             .find(|(before, _)| *before == after)
             .map(|(_, offset)| *offset);
-        let began = known
-            .map_or_else(|| history.offset_after(after.number), |known| Ok(Some(known)))?
+        let start_offset = cached_offset
+            .map_or_else(
+                || history.offset_after(after.number),
+                |cached_offset| Ok(Some(cached_offset)),
+            )?
             .ok_or(EngineError::Purged)?;
         let (mut reader, mut records, mut bytes) = (history.records(), Vec::new(), 0);
-        let (mut last, mut offset) = (after, began);
+        let (mut last, mut offset) = (after, start_offset);
         while last.number < end.number && (records.is_empty() || bytes < bytes_max) {
             let cursor = FeedCursor {
                 record: last.number,
@@ -159,7 +168,8 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
             };
             let follows = |record: &Record| {
                 record.id.number == last.number + 1
-                    && name(RecordId { run: record.predecessor_run, ..last }) == last
+                    && to_archive_id(RecordId { incarnation: record.predecessor_run, ..last })
+                        == last
             };
             let read = reader.record_after(&cursor, &mut |_| true).map_err(EngineError::from);
             let (record, next) = match read.and_then(|read| {
@@ -170,48 +180,55 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
                 // The next call meets it again.
                 Err(_) => break,
             };
-            let id = name(record.id);
-            if !records.is_empty() && id.run != last.run {
+            let id = to_archive_id(record.id);
+            if !records.is_empty() && id.incarnation != last.incarnation {
                 break;
             }
-            bytes += RECORD_BYTES + record.heads.len() as u64 + record.values_len;
-            records.push(archived(id, record)?);
+            bytes += RECORD_OVERHEAD_BYTES + record.entry_headers.len() as u64 + record.values_len;
+            records.push(to_log_record(id, record)?);
             (last, offset) = (id, next);
         }
-        *self.offsets.lock() = vec![(after, began), (last, offset)];
+        *self.offsets.lock() = vec![(after, start_offset), (last, offset)];
         Ok(records)
     }
 
     fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError> {
-        checkpoint::check_room(&*self.engine)?;
-        let checkpoint = checkpoint::make(&*self.engine)?;
+        checkpoint::check_disk_space(&*self.engine)?;
+        let checkpoint = checkpoint::create(&*self.engine)?;
         let tip = read_only::tip::<T>(checkpoint.path())
             .map_err(|error| StoreError::Checkpoint(error.to_string()))?;
-        Ok((checkpoint, self.naming()(tip.record), tip.position))
+        Ok((checkpoint, self.id_mapper()(tip.record), tip.position))
     }
 
-    fn is_short_of_space(&self) -> bool {
-        matches!(self.engine.room(), WriteAvailability::Low(_) | WriteAvailability::Full(_))
+    fn is_low_on_space(&self) -> bool {
+        matches!(
+            self.engine.write_availability(),
+            WriteAvailability::Low(_) | WriteAvailability::Full(_)
+        )
     }
 
-    fn place(&self) -> Option<String> {
-        self.hold.note().map(|note| note.place)
+    fn saved_location(&self) -> Option<String> {
+        self.retention.progress().map(|note| note.location)
     }
 
-    fn note(&self, place: &str, archived: Option<RecordId>) -> io::Result<()> {
-        self.hold.write(Note { place: place.to_owned(), archived })
+    fn save_progress(&self, location: &str, last_archived: Option<RecordId>) -> io::Result<()> {
+        self.retention
+            .write(ArchiveProgress { location: location.to_owned(), archived: last_archived })
     }
 
-    fn hold_after(&self, record: u64) {
-        self.hold.hold_after(record);
+    fn retain_after(&self, record: u64) {
+        self.retention.retain_after(record);
     }
 }
 
-fn archived(id: RecordId, Record { heads, values, .. }: Record) -> Result<LogRecord, EngineError> {
-    let position = CommitRecord::position_in(&heads)?;
+fn to_log_record(
+    id: RecordId,
+    Record { entry_headers: heads, values, .. }: Record,
+) -> Result<LogRecord, EngineError> {
+    let position = CommitRecord::position_from_headers(&heads)?;
     // A cluster's history gives an empty record without a position for an entry that changed no data.
-    if position == Position::default() && CommitRecord::decode_heads(&heads)?.is_empty() {
-        return Ok(LogRecord { id, position: None, heads: Bytes::new(), values });
+    if position == Position::default() && CommitRecord::decode_headers(&heads)?.is_empty() {
+        return Ok(LogRecord { id, position: None, headers: Bytes::new(), values });
     }
-    Ok(LogRecord { id, position: Some(position), heads, values })
+    Ok(LogRecord { id, position: Some(position), headers: heads, values })
 }

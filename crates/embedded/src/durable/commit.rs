@@ -9,14 +9,14 @@ use crate::{
     commit::recent_changes::RecentChanges,
     engine::ReadTier,
     log::{
-        commit_record::{After, CommitRecord, KeyChange, Stored, is_out_of_line},
+        commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry, is_out_of_line},
         wal::RecordId,
     },
     state::State,
-    tables::{Tables, layout::Tip},
+    storage_engine::{StorageEngine, layout::Tip},
 };
 
-impl<T: Tables> Database<T> {
+impl<T: StorageEngine> Database<T> {
     /// Leaves out revisions: those that were given by writes that are not here, up to `lost` and perhaps after it, must not be given again
     /// for others.
     pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
@@ -38,10 +38,10 @@ impl<T: Tables> Database<T> {
     }
 
     /// Deletes the access document, if there is one: the tokens of a store do not open a store that was restored from its backup.
-    pub(crate) fn forget_access(&self) -> Result<(), EngineError> {
+    pub(crate) fn delete_access_document(&self) -> Result<(), EngineError> {
         let key = Key::of_access_document();
         let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
-        let before = Stored {
+        let before = PreviousEntry {
             revision: header.revision,
             expires_at: header.expires_at,
             is_out_of_line: is_out_of_line(header.value_len),
@@ -51,7 +51,7 @@ impl<T: Tables> Database<T> {
         record.keys.push(KeyChange {
             key,
             before: Some(before),
-            after: After::Deleted(record.position.revision),
+            after: NewState::Deleted(record.position.revision),
         });
         self.commit(record)
     }
@@ -59,14 +59,15 @@ impl<T: Tables> Database<T> {
     /// Has a record made durable and applied. The caller has the only right to write.
     pub(crate) fn commit(&self, record: CommitRecord) -> Result<(), EngineError> {
         // What is in the log will be applied, at the latest by the next start. So it is asked before whether it can be.
-        let is_in_doubt = self.tables.damage().is_some() || self.full_disk.refusal().is_some();
-        let healthy = if is_in_doubt { self.check_health() } else { Ok(()) };
+        let needs_health_check =
+            self.storage.corruption().is_some() || self.full_disk.rejection_reason().is_some();
+        let healthy = if needs_health_check { self.check_health() } else { Ok(()) };
         let committed = healthy.and_then(|()| self.log.commit(record, self));
         if let Err(EngineError::NoSpace(reason)) = &committed {
-            self.full_disk.refuse(reason);
+            self.full_disk.record_failure(reason);
         }
         committed?;
-        self.bound_log();
+        self.maybe_purge_log();
         Ok(())
     }
 
@@ -78,7 +79,7 @@ impl<T: Tables> Database<T> {
         let mut dirty = self.dirty.lock();
         dirty.next.add_record(record, tip);
         for change in &record.keys {
-            let entry = if let After::Put(header, value) = &change.after {
+            let entry = if let NewState::Put(header, value) = &change.after {
                 Some((*header, value))
             } else {
                 None
@@ -86,22 +87,22 @@ impl<T: Tables> Database<T> {
             dirty.next.add_key(change, write.put(&change.key, entry));
         }
         drop(dirty);
-        self.note_changes(record);
+        self.record_recent_changes(record);
         // Before the keys are seen: a page that is read after one of them must have the others.
         self.publish(tip, record);
     }
 
-    fn note_changes(&self, record: &CommitRecord) {
+    fn record_recent_changes(&self, record: &CommitRecord) {
         let before = self.position().revision;
         let mut recent = self.recent.lock();
         for KeyChange { key, after, .. } in &record.keys {
             let revision = match after {
-                After::Put(header, _) => header.revision,
-                After::Deleted(revision) => *revision,
-                After::Expired => before,
+                NewState::Put(header, _) => header.revision,
+                NewState::Deleted(revision) => *revision,
+                NewState::Expired => before,
             };
             // Where no revision was used, one later makes sure that a header loaded before this is loaded again.
-            recent.note(
+            recent.record(
                 key,
                 if revision > before {
                     revision
@@ -113,9 +114,9 @@ impl<T: Tables> Database<T> {
     }
 }
 
-impl<T: Tables> State for Database<T> {
+impl<T: StorageEngine> State for Database<T> {
     fn generation(&self) -> u64 {
-        self.number
+        self.generation
     }
 
     fn position(&self) -> Position {
@@ -143,9 +144,9 @@ impl<T: Tables> State for Database<T> {
     }
 
     fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
-        self.full_disk.accept();
+        self.full_disk.record_success();
         self.apply_logged(id, record);
-        if self.expects_pages() && self.try_write_back() {
+        if self.expects_scans() && self.try_write_back() {
             return Ok(());
         }
         // What could not be written is served from memory, as long as there is room.

@@ -18,35 +18,35 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     commit::recent_changes::RecentChanges,
-    config::{ChangesKept, EmbeddedConfig},
+    config::{ChangeRetention, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
     disk::{full_disk::FullDisk, reserve},
     log::{
         CommitLog,
-        archive_hold::ArchiveHold,
+        archive_retention::ArchiveRetention,
         commit_record::{CommitRecord, RequestChange},
         wal::{RecordId, mark::AppliedPosition},
     },
-    tables::{
-        ReadMode, Table, Tables,
-        layout::{POSITION, Tip, meta_key},
+    storage_engine::{
+        ReadMode, StorageEngine, Table,
+        layout::{POSITION_KEY, Tip, meta_key},
     },
     write_back::{
         entry_cache::EntryCache,
-        signal::Signal,
+        signal::WriteBackSignal,
         write_set::{DirtyQueue, WriteSet},
     },
 };
 
 /// The folder of the log within that of its database.
-pub(crate) const LOG: &str = "wal";
+pub(crate) const WAL_DIR: &str = "wal";
 /// Of what waits to be written to the tables.
 const DIRTY_BYTES_MAX: usize = 16 << 20;
 /// After so many bytes of log it is looked at which of it is needed still.
-const LOOK_EVERY_BYTES: u64 = 16 << 20;
+const PURGE_CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// Counts generations, so that what was read from one is not taken for another's.
-static OPENED: AtomicU64 = AtomicU64::new(0);
+static NEXT_GENERATION: AtomicU64 = AtomicU64::new(0);
 
 /// What outlasts the swap of one database for another.
 pub(crate) struct EngineContext {
@@ -54,75 +54,75 @@ pub(crate) struct EngineContext {
     pub(crate) config: EmbeddedConfig,
     pub(crate) full_disk: Arc<FullDisk>,
     /// Wakes the write-back thread.
-    pub(crate) signal: Arc<Signal>,
-    pub(crate) archive: Option<Arc<ArchiveHold>>,
+    pub(crate) signal: Arc<WriteBackSignal>,
+    pub(crate) archive: Option<Arc<ArchiveRetention>>,
 }
 
 pub(crate) struct Database<T> {
-    pub(crate) number: u64,
-    pub(crate) tables: T,
+    pub(crate) generation: u64,
+    pub(crate) storage: T,
     pub(crate) log: Arc<dyn CommitLog>,
     root: PathBuf,
-    changes_kept: ChangesKept,
+    change_retention: ChangeRetention,
     pub(crate) cache: EntryCache,
     /// The last record that the tables have.
-    pub(crate) written: Arc<AtomicU64>,
+    pub(crate) written_back: Arc<AtomicU64>,
     pub(crate) dirty: Mutex<DirtyQueue>,
     /// Held while what waits is written.
-    pub(crate) writing_back: Mutex<()>,
-    pub(crate) signal: Arc<Signal>,
+    pub(crate) write_back_lock: Mutex<()>,
+    pub(crate) signal: Arc<WriteBackSignal>,
     /// When keys were last read in their order.
-    pub(crate) page_at: Mutex<Option<Instant>>,
+    pub(crate) last_scan_at: Mutex<Option<Instant>>,
     /// How much may wait before it is written at once.
     pub(crate) dirty_bytes_max: usize,
     pub(crate) recent: Mutex<RecentChanges>,
     tip: RwLock<Tip>,
     /// The stamp up to which idempotency records were forgotten since this was opened.
-    pub(crate) forgotten: AtomicI64,
+    pub(crate) requests_deleted_until: AtomicI64,
     pub(crate) full_disk: Arc<FullDisk>,
     /// How much had been written to the log when it was last looked at.
-    looked_at: AtomicU64,
+    last_purge_check_bytes: AtomicU64,
     /// Last: the tables are closed before their files go.
-    folder: Folder,
+    dir: DatabaseDir,
 }
 
 /// The folder of a database, which is removed with this once it is obsolete.
-struct Folder {
+struct DatabaseDir {
     path: PathBuf,
     is_obsolete: AtomicBool,
 }
 
-impl<T: Tables> Database<T> {
+impl<T: StorageEngine> Database<T> {
     /// `tip` is that of the tables; the log goes on where they and the records after them end.
     pub(crate) fn new(
-        tables: T,
+        storage: T,
         path: PathBuf,
         tip: Tip,
         log: Arc<dyn CommitLog>,
         context: &EngineContext,
     ) -> Self {
-        let written = Arc::new(AtomicU64::new(tip.record.number));
+        let written_back = Arc::new(AtomicU64::new(tip.record.number));
         Self {
-            number: OPENED.fetch_add(1, Ordering::Relaxed),
-            tables,
+            generation: NEXT_GENERATION.fetch_add(1, Ordering::Relaxed),
+            storage,
             log,
             root: context.directory.root().to_owned(),
-            changes_kept: context.config.changes_kept,
-            cache: EntryCache::new(context.config.memory.entry_cache, Arc::clone(&written)),
-            written,
+            change_retention: context.config.change_retention,
+            cache: EntryCache::new(context.config.memory.entry_cache, Arc::clone(&written_back)),
+            written_back,
             dirty: Mutex::default(),
-            writing_back: Mutex::default(),
+            write_back_lock: Mutex::default(),
             signal: Arc::clone(&context.signal),
-            page_at: Mutex::default(),
+            last_scan_at: Mutex::default(),
             dirty_bytes_max: usize::try_from(context.config.memory.entry_cache / 4)
                 .unwrap_or(usize::MAX)
                 .min(DIRTY_BYTES_MAX),
             recent: Mutex::new(RecentChanges::new()),
             tip: RwLock::new(tip),
-            forgotten: AtomicI64::new(0),
+            requests_deleted_until: AtomicI64::new(0),
             full_disk: Arc::clone(&context.full_disk),
-            looked_at: AtomicU64::new(0),
-            folder: Folder { path, is_obsolete: AtomicBool::new(false) },
+            last_purge_check_bytes: AtomicU64::new(0),
+            dir: DatabaseDir { path, is_obsolete: AtomicBool::new(false) },
         }
     }
 
@@ -139,7 +139,7 @@ impl<T: Tables> Database<T> {
     }
 
     /// Where the data end.
-    pub(crate) fn reached(&self) -> AppliedPosition {
+    pub(crate) fn applied_position(&self) -> AppliedPosition {
         let tip = self.tip.read();
         AppliedPosition { record: tip.record.number, position: tip.position }
     }
@@ -155,29 +155,31 @@ impl<T: Tables> Database<T> {
         let before = std::mem::replace(&mut *self.tip.write(), tip);
         if tip.position.stamp < before.position.stamp {
             // Time was set back: idempotency records that come now have their places before those that were forgotten.
-            self.forgotten.store(0, Ordering::Relaxed);
-        } else if let Some(RequestChange::Forgotten { stamp, .. }) = record.requests.last() {
-            self.forgotten.store(stamp.as_micros(), Ordering::Relaxed);
+            self.requests_deleted_until.store(0, Ordering::Relaxed);
+        } else if let Some(RequestChange::Evicted { stamp, .. }) = record.requests.last() {
+            self.requests_deleted_until.store(stamp.as_micros(), Ordering::Relaxed);
         }
     }
 
     /// Finds out whether background work has failed, which only a write shows. The caller has the only right to write.
     pub(crate) fn check_health(&self) -> Result<(), EngineError> {
-        match self.tables.damage() {
-            Some(what) => Err(EngineError::Damaged(what.to_owned())),
-            None => self.tables.write(&WriteSet::default()),
+        match self.storage.corruption() {
+            Some(detail) => Err(EngineError::Corrupt(detail.to_owned())),
+            None => self.storage.write(&WriteSet::default()),
         }
     }
 
     /// Deletes obsolete log files, from time to time.
-    pub(crate) fn bound_log(&self) {
-        let written = self.log.figures().written_bytes();
-        if written < self.looked_at.load(Ordering::Relaxed) + LOOK_EVERY_BYTES {
+    pub(crate) fn maybe_purge_log(&self) {
+        let written_back = self.log.stats().written_bytes();
+        if written_back
+            < self.last_purge_check_bytes.load(Ordering::Relaxed) + PURGE_CHECK_INTERVAL_BYTES
+        {
             return;
         }
-        self.looked_at.store(written, Ordering::Relaxed);
+        self.last_purge_check_bytes.store(written_back, Ordering::Relaxed);
         self.purge_log(0);
-        reserve::keep(&self.root, reserve::RUNNING_BYTES);
+        reserve::ensure(&self.root, reserve::RUNNING_BYTES);
     }
 
     /// Deletes log files with nothing but records that are in tables: those beyond what is kept for listeners, and of the others as many as the
@@ -186,12 +188,12 @@ impl<T: Tables> Database<T> {
         let flushed = self.persisted().map(|record| record.number);
         let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables"));
         let Ok(flushed) = flushed else { return false };
-        self.log.purge(flushed, &self.changes_kept, missing_bytes)
+        self.log.purge(flushed, &self.change_retention, missing_bytes)
     }
 
     /// Whether the tables refuse writes though the disk has had room for long.
     pub(crate) fn is_stuck(&self) -> bool {
-        self.full_disk.find_stuck(|| reserve::has_room(&self.root) && self.can_be_opened())
+        self.full_disk.detect_stuck(|| reserve::has_space(&self.root) && self.can_be_opened())
     }
 
     /// Whether all files can be opened: where one can't, a start would fail, and reads would end with it.
@@ -201,16 +203,16 @@ impl<T: Tables> Database<T> {
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
             Ok(_) => true,
         };
-        std::fs::read_dir(&self.folder.path).is_ok_and(|files| files.flatten().all(is_open))
+        std::fs::read_dir(&self.dir.path).is_ok_and(|files| files.flatten().all(is_open))
     }
 
     /// Notes why the tables take no writes.
     ///
     /// # Errors
     /// They never will, until they are opened again.
-    pub(crate) fn refuse(&self, error: &EngineError) -> Result<(), EngineError> {
+    pub(crate) fn record_write_error(&self, error: &EngineError) -> Result<(), EngineError> {
         let EngineError::NoSpace(reason) = error else { return Ok(()) };
-        self.full_disk.refuse(reason);
+        self.full_disk.record_failure(reason);
         if self.is_stuck() {
             return Err(EngineError::Write(format!(
                 "tables could not be written ({reason}), and have to be opened again"
@@ -220,15 +222,15 @@ impl<T: Tables> Database<T> {
     }
 
     /// Finds out whether a disk that had no room for the last write has some again. The caller has the only right to write.
-    pub(crate) fn accept_if_there_is_room(&self) {
-        if self.full_disk.refusal().is_some() && self.log.has_room() {
-            self.full_disk.accept();
-            reserve::keep(&self.root, reserve::RUNNING_BYTES);
+    pub(crate) fn resume_if_space_available(&self) {
+        if self.full_disk.rejection_reason().is_some() && self.log.has_space() {
+            self.full_disk.record_success();
+            reserve::ensure(&self.root, reserve::RUNNING_BYTES);
         }
     }
 
     /// Makes room on a full disk: the reserve goes, and log that is kept for listeners alone.
-    pub(crate) fn make_room(&self) {
+    pub(crate) fn free_disk_space(&self) {
         if let Err(error) = reserve::release(&self.root) {
             tracing::warn!(%error, "the room that was kept for a full disk can't be given back");
         }
@@ -239,21 +241,21 @@ impl<T: Tables> Database<T> {
         if let Some(value) = self.dirty.lock().meta(name) {
             return Ok(Some(Bytes::copy_from_slice(value)));
         }
-        stored_meta(&self.tables, name)
+        stored_meta(&self.storage, name)
     }
 
     /// The last record that the flushed tables have.
     pub(crate) fn persisted(&self) -> Result<RecordId, EngineError> {
-        Ok(decode_tip(self.tables.get_flushed(Table::Meta, POSITION)?.as_deref())?.record)
+        Ok(decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record)
     }
 
     /// Has the files removed when the last reader lets go of this generation.
     pub(crate) fn remove_when_dropped(&self) {
-        self.folder.is_obsolete.store(true, Ordering::Relaxed);
+        self.dir.is_obsolete.store(true, Ordering::Relaxed);
     }
 }
 
-impl Drop for Folder {
+impl Drop for DatabaseDir {
     fn drop(&mut self) {
         if *self.is_obsolete.get_mut()
             && let Err(error) = std::fs::remove_dir_all(&self.path)
@@ -264,12 +266,15 @@ impl Drop for Folder {
 }
 
 /// The tip as of the last write to the tables.
-pub(crate) fn stored_tip(tables: &impl Tables) -> Result<Tip, EngineError> {
-    decode_tip(tables.get(Table::Meta, POSITION, None, ReadMode::Cached)?.as_deref())
+pub(crate) fn stored_tip(storage: &impl StorageEngine) -> Result<Tip, EngineError> {
+    decode_tip(storage.get(Table::Meta, POSITION_KEY, None, ReadMode::Cached)?.as_deref())
 }
 
-pub(crate) fn stored_meta(tables: &impl Tables, name: &str) -> Result<Option<Bytes>, EngineError> {
-    Ok(tables
+pub(crate) fn stored_meta(
+    storage: &impl StorageEngine,
+    name: &str,
+) -> Result<Option<Bytes>, EngineError> {
+    Ok(storage
         .get(Table::Meta, &meta_key(name), None, ReadMode::Cached)?
         .as_deref()
         .map(Bytes::copy_from_slice))

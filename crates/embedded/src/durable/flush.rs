@@ -5,15 +5,15 @@ use std::path::Path;
 use kvstore_storage::EngineError;
 
 use super::{database::Database, write_back::WhenFull};
-use crate::{limits::FLUSHES_MAX, tables::Tables};
+use crate::{limits::FLUSHES_MAX, storage_engine::StorageEngine};
 
-impl<T: Tables> Database<T> {
+impl<T: StorageEngine> Database<T> {
     /// Leaves the next start nothing to replay, unless the disk is full or the tables are damaged.
     pub(crate) fn flush(&self) -> Result<(), EngineError> {
-        if self.tables.damage().is_some() {
+        if self.storage.corruption().is_some() {
             return Ok(());
         }
-        match self.write_back(WhenFull::Fail).and_then(|()| self.tables.flush(true)) {
+        match self.write_back(WhenFull::Fail).and_then(|()| self.storage.flush(true)) {
             Err(EngineError::NoSpace(_)) => Ok(()),
             flushed => flushed,
         }
@@ -30,9 +30,9 @@ impl<T: Tables> Database<T> {
                     "the last writes could not be put into tables".into(),
                 ));
             }
-            self.tables.flush(true)?;
+            self.storage.flush(true)?;
             flushes += 1;
         }
-        self.tables.checkpoint(dir)
+        self.storage.checkpoint(dir)
     }
 }

@@ -1,5 +1,5 @@
-//! `DurableEngine`: the [`Engine`] that is served, over any [`Tables`]. A write is evaluated, logged, put into the entry cache, and written
-//! back to the tables later.
+//! `DurableEngine`: the [`Engine`] that is served, over any [`StorageEngine`]. A write is
+//! evaluated, logged, put into the entry cache, and written back to the tables later.
 //!
 //! It orders nothing: the committer does. It must not know which engine keeps the tables.
 
@@ -13,7 +13,7 @@ mod read;
 pub(crate) mod read_only;
 mod recover;
 mod replica;
-mod start;
+mod startup;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -26,7 +26,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kvstore_storage::{ArchiveSource, EngineError, Held, OpenError, Position, Shortage};
+use kvstore_storage::{ArchiveSource, DiskShortage, EngineError, OpenError, Position, Reserved};
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
     WriteBatch,
@@ -34,7 +34,7 @@ use kvstore_types::{
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{
-    archive_source::EngineSource,
+    archive_source::EngineArchiveSource,
     database::{Database, EngineContext, stored_tip},
     write_back::WriteBack,
 };
@@ -44,79 +44,86 @@ use crate::{
         restore::restore,
     },
     config::EmbeddedConfig,
-    data_dir::{data_directory::DataDirectory, identity::Owner, open_errors::start_error},
-    disk::{free_space::Space, reserve},
+    data_dir::{
+        data_directory::DataDirectory, identity::DirectoryOwner, open_errors::startup_error,
+    },
+    disk::{free_space::FreeSpaceMonitor, reserve},
     engine::{
-        Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier,
-        ReclaimCounts, RoleOfNode, WriteAvailability,
+        ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal,
+        ReadTier, ReclaimCounts, WriteAvailability,
     },
     log::{
         CommitLog,
-        archive_hold::{self, ArchiveHold},
+        archive_retention::{self, ArchiveRetention},
         change_feed::ChangeFeed,
         wal::RecordId,
     },
-    tables::Tables,
+    storage_engine::StorageEngine,
 };
 
 /// A cluster's data directory whose log is to be opened.
-pub struct LogOf<'a> {
+pub struct OpenLogParams<'a> {
     pub root: &'a Path,
     pub identity: &'a str,
     /// The state has all up to this record.
     pub applied: RecordId,
     /// The cluster begins with what is in the state: there is no log yet.
-    pub begins: bool,
+    pub is_bootstrap: bool,
 }
 
-pub(crate) type OpenLog<'a> = dyn FnMut(LogOf<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
+pub(crate) type OpenLog<'a> =
+    dyn FnMut(OpenLogParams<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
 
 /// Makes a database of the tables that a start has opened.
-type Start<'a, T> = dyn FnMut(T, &EngineContext) -> Result<Database<T>, OpenError> + 'a;
+type BuildDatabase<'a, T> = dyn FnMut(T, &EngineContext) -> Result<Database<T>, OpenError> + 'a;
 
-pub struct DurableEngine<T: Tables> {
+pub struct DurableEngine<T: StorageEngine> {
     // First: it ends before the data directory can be opened again.
     _write_back: WriteBack,
     pub(crate) database: Arc<ArcSwap<Database<T>>>,
     /// Held by each call that writes.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     context: EngineContext,
-    space: Space,
+    space: FreeSpaceMonitor,
 }
 
-impl<T: Tables> DurableEngine<T> {
+impl<T: StorageEngine> DurableEngine<T> {
     /// Opens the data directory, or makes it. Damage in the log's tail is cut and logged, any other damage refused.
     pub fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
-        Self::open_as(config, Owner::Node, &mut start::start)
+        Self::open_as(config, DirectoryOwner::Standalone, &mut startup::start_standalone)
     }
 
     /// Opens the data directory of a node of a cluster, or makes it. Its log is opened by `log`.
-    pub fn open_member(config: &EmbeddedConfig, log: &mut OpenLog<'_>) -> Result<Self, OpenError> {
-        Self::open_as(config, Owner::Cluster, &mut |tables, context| {
-            let (directory, tip) = (&context.directory, stored_tip(&tables).map_err(start_error)?);
-            let (begins, applied) =
-                (directory.begins_with(tip.record), directory.as_entry(tip.record));
-            let log = log(LogOf {
+    pub fn open_cluster_node(
+        config: &EmbeddedConfig,
+        log: &mut OpenLog<'_>,
+    ) -> Result<Self, OpenError> {
+        Self::open_as(config, DirectoryOwner::Cluster, &mut |storage, context| {
+            let (directory, tip) =
+                (&context.directory, stored_tip(&storage).map_err(startup_error)?);
+            let (is_bootstrap, applied) =
+                (directory.is_bootstrap_record(tip.record), directory.to_raft_id(tip.record));
+            let log = log(OpenLogParams {
                 root: directory.root(),
                 identity: directory.identity(),
                 applied,
-                begins,
+                is_bootstrap,
             })?;
-            directory.opened().map_err(|error| OpenError::Unusable {
+            directory.mark_opened().map_err(|error| OpenError::Unusable {
                 path: config.data_dir.clone(),
                 reason: error.to_string(),
             })?;
-            Ok(Database::new(tables, directory.current(), tip, log, context))
+            Ok(Database::new(storage, directory.current(), tip, log, context))
         })
     }
 
     fn open_as(
         config: &EmbeddedConfig,
-        owner: Owner,
-        start: &mut Start<'_, T>,
+        owner: DirectoryOwner,
+        start: &mut BuildDatabase<'_, T>,
     ) -> Result<Self, OpenError> {
         let directory = DataDirectory::open(&config.data_dir, owner)?;
-        let archive = ArchiveHold::open(config).map(Arc::new);
+        let archive = ArchiveRetention::open(config).map(Arc::new);
         let context = EngineContext {
             directory,
             config: config.clone(),
@@ -136,7 +143,7 @@ impl<T: Tables> DurableEngine<T> {
             )
         };
         let database = match open() {
-            Err(OpenError::Full(reason))
+            Err(OpenError::DiskFull(reason))
                 if reserve::release(&config.data_dir).map_err(unusable)? =>
             {
                 tracing::warn!(
@@ -148,31 +155,31 @@ impl<T: Tables> DurableEngine<T> {
             opened => opened?,
         };
         if context.archive.is_none() {
-            archive_hold::forget(&config.data_dir);
+            archive_retention::remove_progress_file(&config.data_dir);
         }
-        reserve::keep(&config.data_dir, reserve::START_BYTES);
-        let space = Space::new(config.data_dir.clone(), config.free_space_floor_bytes);
+        reserve::ensure(&config.data_dir, reserve::STARTUP_BYTES);
+        let space = FreeSpaceMonitor::new(config.data_dir.clone(), config.min_free_space_bytes);
         let database = Arc::new(ArcSwap::from_pointee(database));
         let write_back = WriteBack::start(&database, &context.signal).map_err(unusable)?;
-        Ok(Self { _write_back: write_back, database, writing: Mutex::new(()), context, space })
+        Ok(Self { _write_back: write_back, database, write_lock: Mutex::new(()), context, space })
     }
 
     /// Takes the writer's lock, and waits while the tables apply backpressure.
     fn lock_writer(&self) -> MutexGuard<'_, ()> {
-        let writer = self.writing.lock();
-        self.database.load().tables.wait_for_room();
+        let writer = self.write_lock.lock();
+        self.database.load().storage.wait_for_capacity();
         writer
     }
 }
 
-impl<T: Tables> Drop for DurableEngine<T> {
+impl<T: StorageEngine> Drop for DurableEngine<T> {
     fn drop(&mut self) {
         // The thread that writes back may wait for room on the disk, and is waited for.
         self.context.full_disk.stop();
     }
 }
 
-impl<T: Tables> Engine for DurableEngine<T> {
+impl<T: StorageEngine> Engine for DurableEngine<T> {
     fn name(&self) -> &'static str {
         "embedded"
     }
@@ -186,11 +193,11 @@ impl<T: Tables> Engine for DurableEngine<T> {
         let database = self.database.load();
         let GroupEvaluation { outcomes, mut record, decided_at } =
             evaluate_group(&**database, group, proposed);
-        let keeps_refusals = database.log.keeps_refusals();
-        if keeps_refusals {
+        let logs_rejections = database.log.logs_rejections();
+        if logs_rejections {
             record.position.stamp = record.position.stamp.max(decided_at);
         }
-        if keeps_refusals || !record.is_empty() {
+        if logs_rejections || !record.is_empty() {
             database.commit(record)?;
         }
         Ok(outcomes)
@@ -199,11 +206,11 @@ impl<T: Tables> Engine for DurableEngine<T> {
     fn reclaim(
         &self,
         due: &[ExpiredEntry],
-        certain: Timestamp,
+        confirmed: Timestamp,
         proposed: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
         let _writer = self.lock_writer();
-        self.database.load().reclaim(due, certain, proposed)
+        self.database.load().reclaim(due, confirmed, proposed)
     }
 
     fn restore(
@@ -214,23 +221,23 @@ impl<T: Tables> Engine for DurableEngine<T> {
         let _writer = self.lock_writer();
         let database = self.database.load();
         let (outcome, record) = restore(&**database, batch, proposed)?;
-        if database.log.keeps_refusals() || !record.is_empty() {
+        if database.log.logs_rejections() || !record.is_empty() {
             database.commit(record)?;
         }
         Ok(outcome)
     }
 
-    fn due(
+    fn expired_entries(
         &self,
         after: Option<&ExpiredEntry>,
         now: Timestamp,
         limit: usize,
     ) -> Result<Vec<ExpiredEntry>, EngineError> {
-        self.database.load().due(after, now, limit)
+        self.database.load().expired_entries(after, now, limit)
     }
 
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
-        let _turn = self.writing.lock();
+        let _writer = self.write_lock.lock();
         self.database.load().set_stamp(stamp, meta)
     }
 
@@ -244,11 +251,11 @@ impl<T: Tables> Engine for DurableEngine<T> {
         self.database.load().get(key, projection, now, tier, &self.context.config.budget)
     }
 
-    fn show_cached(
+    fn visit_cached(
         &self,
         keys: &[&str],
         now: Timestamp,
-        show: &mut kvstore_storage::ShowValue<'_>,
+        show: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
         self.database.load().show_cached(keys, now, show)
     }
@@ -265,7 +272,7 @@ impl<T: Tables> Engine for DurableEngine<T> {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         self.database.load().get_many(keys, now, &self.context.config.budget)
     }
 
@@ -274,7 +281,7 @@ impl<T: Tables> Engine for DurableEngine<T> {
         keys: &[Key],
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         self.database.load().get_many_from_memory(keys, now, tier, &self.context.config.budget)
     }
 
@@ -283,7 +290,7 @@ impl<T: Tables> Engine for DurableEngine<T> {
         scan: &RangeQuery,
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<Held<Page>, EngineError> {
+    ) -> Result<Reserved<Page>, EngineError> {
         self.database.load().read_range(scan, now, tier, &self.context.config.budget)
     }
 
@@ -307,49 +314,49 @@ impl<T: Tables> Engine for DurableEngine<T> {
         self.database.load_full().checkpoint(dir)
     }
 
-    fn checkpoints(&self) -> Option<PathBuf> {
+    fn checkpoint_dir(&self) -> Option<PathBuf> {
         Some(self.context.directory.checkpoints())
     }
 
-    fn archive_source(self: Arc<Self>, role: RoleOfNode) -> Option<Arc<dyn ArchiveSource>> {
-        Some(Arc::new(EngineSource::new(&self, &self.database, &self.context, role)?))
+    fn archive_source(self: Arc<Self>, role: ArchiveRoleFn) -> Option<Arc<dyn ArchiveSource>> {
+        Some(Arc::new(EngineArchiveSource::new(&self, &self.database, &self.context, role)?))
     }
 
     fn identity(&self) -> Option<String> {
         Some(self.context.directory.identity().to_owned())
     }
 
-    fn room(&self) -> WriteAvailability {
-        if self.database.load().tables.damage().is_some() {
-            return WriteAvailability::Damaged;
+    fn write_availability(&self) -> WriteAvailability {
+        if self.database.load().storage.corruption().is_some() {
+            return WriteAvailability::Corrupt;
         }
-        match self.context.full_disk.blocks() {
-            Some(reason) => WriteAvailability::Full(Shortage::Refused(reason)),
-            None => self.space.room(),
+        match self.context.full_disk.blocking_reason() {
+            Some(reason) => WriteAvailability::Full(DiskShortage::WriteDenied(reason)),
+            None => self.space.write_availability(),
         }
     }
 
-    fn refusal(&self) -> Option<Shortage> {
-        self.context.full_disk.refusal().map(Shortage::Refused)
+    fn last_write_shortage(&self) -> Option<DiskShortage> {
+        self.context.full_disk.rejection_reason().map(DiskShortage::WriteDenied)
     }
 
-    fn look_after_disk(&self) -> Result<(), EngineError> {
+    fn maintain_disk(&self) -> Result<(), EngineError> {
         // A write that is under way finds out by itself.
-        let Some(turn) = self.writing.try_lock() else { return Ok(()) };
+        let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
         // A quota has no number that could be asked for.
-        let is_refusing = self.context.full_disk.refusal().is_some();
+        let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let missing_bytes =
-            if is_refusing { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
-        let has_later = missing_bytes > 0 && database.purge_log(missing_bytes);
+            if is_rejecting { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
+        let has_unflushed_log = missing_bytes > 0 && database.purge_log(missing_bytes);
         if let Err(error) = database.check_health() {
-            return database.refuse(&error);
+            return database.record_write_error(&error);
         }
-        database.accept_if_there_is_room();
-        if has_later {
-            drop(turn);
+        database.resume_if_space_available();
+        if has_unflushed_log {
+            drop(writer);
             // So that more of the log can go. A failure shows at the next write.
-            let _ = database.tables.flush(false);
+            let _ = database.storage.flush(false);
         }
         Ok(())
     }
@@ -362,15 +369,15 @@ impl<T: Tables> Engine for DurableEngine<T> {
         self.context.full_disk.stop();
     }
 
-    fn damage(&self) -> Option<String> {
-        self.database.load().tables.damage().map(str::to_owned)
+    fn corruption(&self) -> Option<String> {
+        self.database.load().storage.corruption().map(str::to_owned)
     }
 
-    fn disk(&self) -> Option<Disk> {
+    fn disk_usage(&self) -> Option<DiskUsage> {
         let database = self.database.load();
-        Some(Disk {
+        Some(DiskUsage {
             free_bytes: self.space.free_bytes(),
-            used_bytes: database.tables.used_bytes() + database.log.figures().bytes(),
+            used_bytes: database.storage.used_bytes() + database.log.stats().bytes(),
         })
     }
 
@@ -380,12 +387,12 @@ impl<T: Tables> Engine for DurableEngine<T> {
     )]
     fn stats(&self) -> EngineStats {
         let database = self.database.load();
-        let (mut stats, log) = (database.tables.stats(), database.log.figures());
+        let (mut stats, log) = (database.storage.stats(), database.log.stats());
         stats.extend([
             ("engine_wal_size_bytes", log.bytes() as f64),
             ("engine_wal_bytes_total", log.written_bytes() as f64),
-            ("engine_wal_syncs_total", log.synced() as f64),
-            ("changes_kept_seconds", log.reaches_back().as_secs_f64()),
+            ("engine_wal_syncs_total", log.syncs() as f64),
+            ("changes_kept_seconds", log.retained_duration().as_secs_f64()),
             ("entry_cache_bytes", database.cache.weight() as f64),
             ("idempotency_bytes", database.request_bytes() as f64),
             ("disk_free_bytes", self.space.free_bytes() as f64),

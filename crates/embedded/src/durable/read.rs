@@ -8,7 +8,8 @@ use std::{
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
-    Allowance, Budget, EngineError, Held, ValueShare, hold_for_patch, limits::SCAN_TIME_MS_MAX,
+    Budget, EngineError, Reserved, ResponseReservation, ValueReservation, limits::SCAN_TIME_MS_MAX,
+    reserve_for_patch,
 };
 use kvstore_types::{
     Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
@@ -20,52 +21,55 @@ use crate::{
     engine::{PrefetchedHeaders, ReadTier},
     limits::SCAN_CACHED_RECORDS_MAX,
     mapped,
-    tables::{
-        ReadMode, Span, Table, Tables,
-        layout::{POSITION, Record, key_after, value_key},
+    storage_engine::{
+        ReadMode, Span, StorageEngine, Table,
+        layout::{EntryRecord, POSITION_KEY, key_after, value_key},
     },
     write_back::{
-        entry_cache::{CachedEntry, Lookup, Ticket},
+        entry_cache::{CachedEntry, FillTicket, Lookup},
         overlay,
         write_set::Overlay,
     },
 };
 
 /// How many records a scan examines between two looks at the clock.
-const RECORDS_PER_CLOCK_LOOK: usize = 256;
+const RECORDS_PER_DEADLINE_CHECK: usize = 256;
 
 /// Larger values stay out of the block cache: one would push out what hundreds of others need, and the allocator would keep its memory
 /// for the thread that read it.
 const CACHED_VALUE_BYTES_MAX: u64 = 256 << 10;
 
-fn mode_of(tier: ReadTier) -> ReadMode {
+fn read_mode(tier: ReadTier) -> ReadMode {
     if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
 }
 
-fn entry(key: &Key, record: &Record<'_>, value: Option<Bytes>) -> Entry {
+fn entry(key: &Key, record: &EntryRecord<'_>, value: Option<Bytes>) -> Entry {
     Entry { key: key.clone(), header: record.header, media_type: record.media_type(), value }
 }
 
 /// Reads a value directly from the storage engine, whether or not it has expired.
-pub(super) fn value_in<T: Tables>(tables: &T, key: &Key) -> Result<Option<Bytes>, EngineError> {
-    let view = View { tables, snapshot: tables.snapshot(), mode: ReadMode::Uncached };
+pub(super) fn read_stored_value<T: StorageEngine>(
+    storage: &T,
+    key: &Key,
+) -> Result<Option<Bytes>, EngineError> {
+    let view = ReadView { storage, snapshot: storage.snapshot(), mode: ReadMode::Uncached };
     let stored = view.stored(key)?;
-    live(key, stored.as_deref(), Timestamp::ZERO)?
+    decode_live_record(key, stored.as_deref(), Timestamp::ZERO)?
         .map(|record| view.value(key, &record))
         .transpose()
 }
 
-impl<T: Tables> Database<T> {
+impl<T: StorageEngine> Database<T> {
     pub(super) fn show_cached(
         &self,
         keys: &[&str],
         now: Timestamp,
-        show: &mut kvstore_storage::ShowValue<'_>,
+        show: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
         let found = self.cache.find_all(keys, INLINE_VALUE_BYTES_MAX);
         let values = || {
-            found.iter().map(|known| {
-                known
+            found.iter().map(|cached_state| {
+                cached_state
                     .entry
                     .as_ref()
                     .filter(|cached| cached.header.is_live(now))
@@ -100,7 +104,8 @@ impl<T: Tables> Database<T> {
                 };
                 let bytes = match projection {
                     Projection::Full => Some(
-                        ValueShare::take(budget, key, header.value_len)?.hold(value.bytes.clone()),
+                        ValueReservation::reserve(budget, key, header.value_len)?
+                            .attach(value.bytes.clone()),
                     ),
                     Projection::Header => None,
                 };
@@ -113,8 +118,10 @@ impl<T: Tables> Database<T> {
             }
             Lookup::Miss(ticket) => ticket,
         };
-        let stored = self.tables.get(Table::Entries, key.as_bytes(), None, mode_of(tier))?;
-        let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
+        let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
+        let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
+            return Ok(None);
+        };
         match (projection, record.inline) {
             (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
             (Projection::Full, Some(value)) => {
@@ -135,17 +142,22 @@ impl<T: Tables> Database<T> {
         key: &Key,
         now: Timestamp,
         tier: ReadTier,
-        ticket: Ticket,
+        ticket: FillTicket,
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
-        let view =
-            View { tables: &self.tables, snapshot: self.tables.snapshot(), mode: mode_of(tier) };
+        let view = ReadView {
+            storage: &self.storage,
+            snapshot: self.storage.snapshot(),
+            mode: read_mode(tier),
+        };
         let stored = view.stored(key)?;
-        let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
-        let share = ValueShare::take(budget, key, record.header.value_len)?;
+        let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
+            return Ok(None);
+        };
+        let share = ValueReservation::reserve(budget, key, record.header.value_len)?;
         let value = Value::from_stored(view.value(key, &record)?, record.media_type());
         self.cache.fill(&ticket, key, record.header, &value);
-        Ok(Some(entry(key, &record, Some(share.hold(value.into_parts().bytes)))))
+        Ok(Some(entry(key, &record, Some(share.attach(value.into_parts().bytes)))))
     }
 
     /// What is stored under a key, expired or not, without its value.
@@ -160,12 +172,12 @@ impl<T: Tables> Database<T> {
         if tier == ReadTier::Cache {
             return Err(EngineError::WouldBlock);
         }
-        let stored = self.tables.get(Table::Entries, key.as_bytes(), None, mode_of(tier))?;
+        let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
         stored
             .map(|bytes| {
-                Record::decode(&bytes)
+                EntryRecord::decode(&bytes)
                     .map(|record| record.header)
-                    .map_err(|error| damaged(key, &error))
+                    .map_err(|error| corrupt_record_error(key, &error))
             })
             .transpose()
     }
@@ -173,7 +185,7 @@ impl<T: Tables> Database<T> {
     /// The value of a key that has a header, expired or not. Its memory is the caller's matter.
     pub(super) fn stored_value(&self, key: &Key) -> Result<Value, EngineError> {
         let value = self.stored_entry(key, ReadTier::Disk, &Budget::default())?;
-        value.ok_or_else(|| EngineError::Damaged(format!("the value of key {key} is missing")))
+        value.ok_or_else(|| EngineError::Corrupt(format!("the value of key {key} is missing")))
     }
 
     fn stored_entry(
@@ -205,10 +217,10 @@ impl<T: Tables> Database<T> {
         let mut values = HashMap::default();
         for (key, patch) in batch.patches() {
             if let Some(value) = self.stored_entry(key, tier, budget)? {
-                values.insert(key.clone(), hold_for_patch(budget, patch, value)?);
+                values.insert(key.clone(), reserve_for_patch(budget, patch, value)?);
             }
         }
-        Ok(PrefetchedHeaders { generation: self.number, as_of, headers, values })
+        Ok(PrefetchedHeaders { generation: self.generation, as_of, headers, values })
     }
 
     /// Everything that was applied, what the tables lack of it, and the store time at which several entries are shown: no earlier than the last
@@ -217,14 +229,16 @@ impl<T: Tables> Database<T> {
         &self,
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<(View<'_, T>, Overlay, Timestamp), EngineError> {
+    ) -> Result<(ReadView<'_, T>, Overlay, Timestamp), EngineError> {
         let (snapshot, dirty) = self.snapshot(tier)?;
-        let view = View { tables: &self.tables, snapshot, mode: mode_of(tier) };
+        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
         if !dirty.is_empty() {
             return Ok((view, dirty, now.max(self.position().stamp)));
         }
         let tip = decode_tip(
-            self.tables.get(Table::Meta, POSITION, Some(&view.snapshot), view.mode)?.as_deref(),
+            self.storage
+                .get(Table::Meta, POSITION_KEY, Some(&view.snapshot), view.mode)?
+                .as_deref(),
         )?;
         Ok((view, dirty, now.max(tip.position.stamp)))
     }
@@ -234,27 +248,29 @@ impl<T: Tables> Database<T> {
         keys: &[Key],
         now: Timestamp,
         budget: &Budget,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         let (view, dirty, now) = self.view(now, ReadTier::Disk)?;
-        let mut room = Allowance::of(budget);
+        let mut allowance = ResponseReservation::new(budget);
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
-            if let Some(known) = dirty.get(key) {
-                let found = overlay::live(key, known, Projection::Full, now);
-                found.iter().try_for_each(|entry| room.take(key, entry.header.value_len))?;
+            if let Some(dirty_entry) = dirty.get(key) {
+                let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
+                found
+                    .iter()
+                    .try_for_each(|entry| allowance.reserve(key, entry.header.value_len))?;
                 entries.push(found);
                 continue;
             }
             let stored = view.stored(key)?;
-            entries.push(match live(key, stored.as_deref(), now)? {
+            entries.push(match decode_live_record(key, stored.as_deref(), now)? {
                 Some(record) => {
-                    room.take(key, record.header.value_len)?;
+                    allowance.reserve(key, record.header.value_len)?;
                     Some(entry(key, &record, Some(view.value(key, &record)?)))
                 }
                 None => None,
             });
         }
-        Ok(room.hold(entries))
+        Ok(allowance.attach(entries))
     }
 
     /// Reads key by key, which is a snapshot where no write begins meanwhile. Large values are left to `get_many`.
@@ -264,9 +280,10 @@ impl<T: Tables> Database<T> {
         now: Timestamp,
         tier: ReadTier,
         budget: &Budget,
-    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         let read = || {
-            let (now, mut room) = (now.max(self.position().stamp), Allowance::of(budget));
+            let (now, mut allowance) =
+                (now.max(self.position().stamp), ResponseReservation::new(budget));
             let mut entries = Vec::with_capacity(keys.len());
             for key in keys {
                 let entry = self.get(key, Projection::Full, now, tier, budget)?;
@@ -274,12 +291,12 @@ impl<T: Tables> Database<T> {
                     Some(bytes) if bytes > INLINE_VALUE_BYTES_MAX as u64 => {
                         return Err(EngineError::WouldBlock);
                     }
-                    Some(bytes) => room.take(key, bytes)?,
+                    Some(bytes) => allowance.reserve(key, bytes)?,
                     None => {}
                 }
                 entries.push(entry);
             }
-            Ok(room.hold(entries))
+            Ok(allowance.attach(entries))
         };
         self.cache.between_writes(read).unwrap_or(Err(EngineError::WouldBlock))
     }
@@ -290,12 +307,12 @@ impl<T: Tables> Database<T> {
         now: Timestamp,
         tier: ReadTier,
         budget: &Budget,
-    ) -> Result<Held<Page>, EngineError> {
+    ) -> Result<Reserved<Page>, EngineError> {
         let applied = self.position().revision;
         let (view, dirty, now) = self.view(now, tier)?;
         let mut page = view.page(scan, now, budget)?;
         page.value.applied = applied;
-        overlay::complete(&mut page.value, &dirty, scan, now);
+        overlay::merge_into_page(&mut page.value, &dirty, scan, now);
         Ok(page)
     }
 }
@@ -308,22 +325,22 @@ enum ScanStop {
 }
 
 /// A snapshot with the way in which it is read.
-struct View<'a, T: Tables> {
-    tables: &'a T,
+struct ReadView<'a, T: StorageEngine> {
+    storage: &'a T,
     snapshot: T::Snapshot<'a>,
     mode: ReadMode,
 }
 
-impl<'a, T: Tables> View<'a, T> {
+impl<'a, T: StorageEngine> ReadView<'a, T> {
     fn stored(&self, key: &Key) -> Result<Option<T::Value<'a>>, EngineError> {
-        self.tables.get(Table::Entries, key.as_bytes(), Some(&self.snapshot), self.mode)
+        self.storage.get(Table::Entries, key.as_bytes(), Some(&self.snapshot), self.mode)
     }
 
     /// The value of a record, from wherever it lies.
     fn value(
         &self,
         key: &Key,
-        Record { header, inline, .. }: &Record<'_>,
+        EntryRecord { header, inline, .. }: &EntryRecord<'_>,
     ) -> Result<Bytes, EngineError> {
         if let Some(value) = inline {
             return Ok(Bytes::copy_from_slice(value));
@@ -334,16 +351,16 @@ impl<'a, T: Tables> View<'a, T> {
             self.mode
         };
         let stored = self
-            .tables
+            .storage
             .get(Table::Values, &value_key(key, header.revision), Some(&self.snapshot), mode)?
             .ok_or_else(|| {
-                EngineError::Damaged(format!(
+                EngineError::Corrupt(format!(
                     "the value of key {key} at revision {} is missing",
                     header.revision
                 ))
             })?;
         if stored.len() as u64 != header.value_len {
-            return Err(EngineError::Damaged(format!(
+            return Err(EngineError::Corrupt(format!(
                 "the value of key {key} has {} bytes, not {}",
                 stored.len(),
                 header.value_len
@@ -358,24 +375,25 @@ impl<'a, T: Tables> View<'a, T> {
         scan: &RangeQuery,
         now: Timestamp,
         budget: &Budget,
-    ) -> Result<Held<Page>, EngineError> {
-        let (mut page, mut room) = (Page::default(), Allowance::of(budget));
+    ) -> Result<Reserved<Page>, EngineError> {
+        let (mut page, mut allowance) = (Page::default(), ResponseReservation::new(budget));
         let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
         let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
         let (mut examined, mut last) = (0, Vec::new());
         let (mut span, mut mode) =
-            (span_of(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
+            (remaining_span(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
         loop {
-            let stop = self.tables.scan(
+            let stop = self.storage.scan(
                 Table::Entries,
                 span,
                 Some(&self.snapshot),
                 mode,
                 |stored_key, stored| {
-                    let scan_is_over = examined >= scan.records_max()
-                        || (examined % RECORDS_PER_CLOCK_LOOK == RECORDS_PER_CLOCK_LOOK - 1
+                    let scan_limit_reached = examined >= scan.records_max()
+                        || (examined % RECORDS_PER_DEADLINE_CHECK
+                            == RECORDS_PER_DEADLINE_CHECK - 1
                             && Instant::now() >= deadline);
-                    if page.entries.len() >= limit || scan_is_over {
+                    if page.entries.len() >= limit || scan_limit_reached {
                         return Ok(ControlFlow::Break(ScanStop::PageFull));
                     }
                     examined += 1;
@@ -383,10 +401,10 @@ impl<'a, T: Tables> View<'a, T> {
                     if scan.filter.is_none()
                         || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key))
                     {
-                        let key = stored_key_of(stored_key)?;
-                        if let Some(record) = live(&key, Some(stored), now)? {
+                        let key = decode_stored_key(stored_key)?;
+                        if let Some(record) = decode_live_record(&key, Some(stored), now)? {
                             let is_full = scan.projection == Projection::Full;
-                            if !room.take_for_page(
+                            if !allowance.reserve_for_page(
                                 &key,
                                 if is_full { record.header.value_len } else { 0 },
                             )? {
@@ -411,20 +429,20 @@ impl<'a, T: Tables> View<'a, T> {
                     return Err(EngineError::WouldBlock);
                 }
                 Some(ScanStop::CacheLimit) => {
-                    (span, mode) = (span_of(scan, Some(&last)), ReadMode::Uncached)
+                    (span, mode) = (remaining_span(scan, Some(&last)), ReadMode::Uncached)
                 }
                 Some(ScanStop::PageFull) => {
-                    page.next = place(&last)?;
-                    return Ok(room.hold(page));
+                    page.next = resume_key(&last)?;
+                    return Ok(allowance.attach(page));
                 }
-                None => return Ok(room.hold(page)),
+                None => return Ok(allowance.attach(page)),
             }
         }
     }
 }
 
 /// What is left of a query's range after this key.
-fn span_of(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
+fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
     let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
     match (after, scan.reverse) {
         (Some(after), false) => lower = lower.max(key_after(after)),
@@ -436,25 +454,28 @@ fn span_of(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
     Span { lower, upper, reverse: scan.reverse }
 }
 
-fn stored_key_of(bytes: &[u8]) -> Result<Key, EngineError> {
-    Key::from_stored(bytes).map_err(|error| EngineError::Damaged(format!("a stored key: {error}")))
+fn decode_stored_key(bytes: &[u8]) -> Result<Key, EngineError> {
+    Key::from_stored(bytes).map_err(|error| EngineError::Corrupt(format!("a stored key: {error}")))
 }
 
 /// The last key examined, if there is one.
-fn place(last: &[u8]) -> Result<Option<Key>, EngineError> {
-    (!last.is_empty()).then(|| stored_key_of(last)).transpose()
+fn resume_key(last: &[u8]) -> Result<Option<Key>, EngineError> {
+    (!last.is_empty()).then(|| decode_stored_key(last)).transpose()
 }
 
 /// The record of a key, unless it is absent or has expired.
-fn live<'a>(
+fn decode_live_record<'a>(
     key: &Key,
     stored: Option<&'a [u8]>,
     now: Timestamp,
-) -> Result<Option<Record<'a>>, EngineError> {
-    let record = stored.map(Record::decode).transpose().map_err(|error| damaged(key, &error))?;
+) -> Result<Option<EntryRecord<'a>>, EngineError> {
+    let record = stored
+        .map(EntryRecord::decode)
+        .transpose()
+        .map_err(|error| corrupt_record_error(key, &error))?;
     Ok(record.filter(|record| record.header.is_live(now)))
 }
 
-fn damaged(key: &Key, error: &kvstore_types::DecodeError) -> EngineError {
-    EngineError::Damaged(format!("the record of key {key}: {error}"))
+fn corrupt_record_error(key: &Key, error: &kvstore_types::DecodeError) -> EngineError {
+    EngineError::Corrupt(format!("the record of key {key}: {error}"))
 }

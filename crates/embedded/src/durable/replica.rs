@@ -15,41 +15,41 @@ use super::{
 };
 use crate::{
     limits::CHECK_MEMORY_MB,
-    log::{archive_hold::HeldLog, commit_record::CommitRecord, wal::RecordId},
-    replica::{CopyOrigin, Replica},
+    log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
+    replica::{Replica, SnapshotOrigin},
     state::State as _,
-    tables::Tables,
+    storage_engine::StorageEngine,
 };
 
-impl<T: Tables> DurableEngine<T> {
+impl<T: StorageEngine> DurableEngine<T> {
     pub fn id(&self) -> &str {
         self.context.directory.identity()
     }
 
     /// Has a cluster begin with these data, under an id, once they are opened again. `origin`: their name in an archive until now.
-    pub fn begin_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
+    pub fn bootstrap_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
-        database.tables.flush(true)?;
+        database.storage.flush(true)?;
         self.context
             .directory
-            .begin_cluster(id, origin, database.tip().record)
+            .bootstrap_cluster(id, origin, database.tip().record)
             .map_err(|error| EngineError::Write(error.to_string()))
     }
 }
 
-impl<T: Tables> Replica for DurableEngine<T> {
+impl<T: StorageEngine> Replica for DurableEngine<T> {
     fn applied(&self) -> RecordId {
-        self.context.directory.as_entry(self.database.load().tip().record)
+        self.context.directory.to_raft_id(self.database.load().tip().record)
     }
 
-    fn unchanged(&self) -> CommitRecord {
+    fn noop_record(&self) -> CommitRecord {
         self.database.load().empty_record()
     }
 
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         let database = self.database.load();
-        database.tables.wait_for_room();
+        database.storage.wait_for_capacity();
         database.apply(id, record)
     }
 
@@ -61,46 +61,51 @@ impl<T: Tables> Replica for DurableEngine<T> {
         self.database.load().persisted()
     }
 
-    fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError> {
-        let tables = T::open_read_only(copy, CHECK_MEMORY_MB)
+    fn inspect_snapshot(
+        &self,
+        snapshot: &Path,
+        name: &str,
+    ) -> Result<(RecordId, Option<Bytes>), EngineError> {
+        let storage = T::open_read_only(snapshot, CHECK_MEMORY_MB)
             .map_err(|error| EngineError::Read(error.to_string()))?;
-        Ok((stored_tip(&tables)?.record, stored_meta(&tables, name)?))
+        Ok((stored_tip(&storage)?.record, stored_meta(&storage, name)?))
     }
 
     fn verify(
         &self,
-        copy: &Path,
-        origin: CopyOrigin,
+        snapshot: &Path,
+        origin: SnapshotOrigin,
         cancel: &CancellationToken,
     ) -> Result<(), EngineError> {
-        let verified = verify::<T>(copy, cancel);
-        if let (Err(EngineError::Damaged(error)), CopyOrigin::ThisNode) = (&verified, origin) {
-            self.database.load().tables.note_damage(error);
+        let verified = verify::<T>(snapshot, cancel);
+        if let (Err(EngineError::Corrupt(error)), SnapshotOrigin::ThisNode) = (&verified, origin) {
+            self.database.load().storage.record_corruption(error);
         }
         verified
     }
 
-    fn floor_bytes(&self) -> u64 {
-        self.space.floor_bytes()
+    fn min_free_bytes(&self) -> u64 {
+        self.space.threshold_bytes()
     }
 
-    fn held_for_archive(&self) -> Option<HeldLog> {
-        self.context.archive.as_ref().map(|hold| hold.held())
+    fn retained_for_archive(&self) -> Option<RetainedLog> {
+        self.context.archive.as_ref().map(|hold| hold.retained())
     }
 
-    fn install(&self, copy: &Path) -> Result<(), EngineError> {
+    fn install(&self, snapshot: &Path) -> Result<(), EngineError> {
         let (context, old) = (&self.context, self.database.load_full());
         let directory = &context.directory;
-        let next =
-            directory.take_over(copy).map_err(|error| EngineError::Write(error.to_string()))?;
-        let opened = T::open(&next, directory, &context.config, Some(&old.tables))
-            .map_err(|error| EngineError::Damaged(error.to_string()));
-        let (tip, tables) = opened
-            .and_then(|tables| Ok((stored_tip(&tables)?, tables)))
+        let next = directory
+            .adopt_snapshot(snapshot)
+            .map_err(|error| EngineError::Write(error.to_string()))?;
+        let opened = T::open(&next, directory, &context.config, Some(&old.storage))
+            .map_err(|error| EngineError::Corrupt(error.to_string()));
+        let (tip, storage) = opened
+            .and_then(|storage| Ok((stored_tip(&storage)?, storage)))
             .inspect_err(|_| directory.discard(&next))?;
         directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
         self.database.store(Arc::new(Database::new(
-            tables,
+            storage,
             next,
             tip,
             Arc::clone(&old.log),

@@ -5,7 +5,7 @@ use std::{ops::ControlFlow, path::Path};
 use kvstore_storage::{EngineError, OpenError};
 use tokio_util::sync::CancellationToken;
 
-use crate::tables::{ReadMode, Span, Table, Tables};
+use crate::storage_engine::{ReadMode, Span, StorageEngine, Table};
 
 /// It runs beside a serving node, and caches next to nothing.
 const MEMORY_MB: u64 = 32;
@@ -13,13 +13,14 @@ const MEMORY_MB: u64 = 32;
 /// Reads the database in a directory to its end. Nothing in the directory changes.
 ///
 /// # Errors
-/// [`EngineError::Damaged`] for wrong bytes; [`EngineError::Read`] where it can't be read, or is cancelled.
-pub(super) fn verify<T: Tables>(
+/// [`EngineError::Corrupt`] for wrong bytes; [`EngineError::Read`] where it can't be read, or is
+/// cancelled.
+pub(super) fn verify<T: StorageEngine>(
     path: &Path,
     cancel: &CancellationToken,
 ) -> Result<(), EngineError> {
-    let tables = T::open_read_only(path, MEMORY_MB).map_err(|error| match error {
-        OpenError::Damaged(what) => EngineError::Damaged(what),
+    let storage = T::open_read_only(path, MEMORY_MB).map_err(|error| match error {
+        OpenError::Corrupt(detail) => EngineError::Corrupt(detail),
         error => EngineError::Read(error.to_string()),
     })?;
     let visit = |_: &[u8], _: &[u8]| {
@@ -32,6 +33,6 @@ pub(super) fn verify<T: Tables>(
     [Table::Entries, Table::Values, Table::Expiry, Table::Requests, Table::Meta]
         .into_iter()
         .try_for_each(|table| {
-            tables.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop)
+            storage.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop)
         })
 }

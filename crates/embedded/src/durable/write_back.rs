@@ -16,18 +16,18 @@ use kvstore_storage::EngineError;
 use super::database::Database;
 use crate::{
     engine::ReadTier,
-    tables::Tables,
+    storage_engine::StorageEngine,
     write_back::{
-        signal::Signal,
-        write_set::{DirtyQueue, Fill, Overlay, WriteSet},
+        signal::WriteBackSignal,
+        write_set::{DirtyQueue, FillLevel, Overlay, WriteSet},
     },
 };
 
 /// For how long after a page the next ones are expected.
-const PAGES_EXPECTED: Duration = Duration::from_millis(500);
+const SCAN_WINDOW: Duration = Duration::from_millis(500);
 
 /// How long a reader waits for a write that is under way.
-const TURN_MAX: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Of the thread that writes back, above that of the others.
 const NICENESS: i32 = 5;
@@ -41,11 +41,11 @@ pub(crate) enum WhenFull {
     Fail,
 }
 
-impl<T: Tables> Database<T> {
+impl<T: StorageEngine> Database<T> {
     /// Writes all to the tables that they lack.
     pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
         let until = self.tip().record.number;
-        while self.written.load(Ordering::Acquire) < until {
+        while self.written_back.load(Ordering::Acquire) < until {
             self.write_next(when_full, DirtyQueue::take)?;
         }
         Ok(())
@@ -53,18 +53,18 @@ impl<T: Tables> Database<T> {
 
     /// The same without a wait for a full disk. `false` where the tables still lack something.
     pub(crate) fn try_write_back(&self) -> bool {
-        self.tables.damage().is_none()
-            && self.full_disk.blocks().is_none()
+        self.storage.corruption().is_none()
+            && self.full_disk.blocking_reason().is_none()
             && self.write_back(WhenFull::Fail).is_ok()
     }
 
     /// Has the thread write what waits, and lets it get on where it is behind.
     pub(crate) fn write_back_later(&self) -> Result<(), EngineError> {
-        let fill = self.dirty.lock().fill(self.dirty_bytes_max);
-        if fill == Fill::Behind {
-            self.write_next(WhenFull::Wait, DirtyQueue::taken)?;
+        let fill = self.dirty.lock().fill_level(self.dirty_bytes_max);
+        if fill == FillLevel::Behind {
+            self.write_next(WhenFull::Wait, DirtyQueue::in_flight)?;
         }
-        self.signal.notify(fill != Fill::Room);
+        self.signal.notify(fill != FillLevel::BelowLimit);
         Ok(())
     }
 
@@ -73,39 +73,39 @@ impl<T: Tables> Database<T> {
         when_full: WhenFull,
         choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>,
     ) -> Result<(), EngineError> {
-        let turn = match when_full {
-            WhenFull::Wait => Some(self.writing_back.lock()),
-            WhenFull::Fail => self.writing_back.try_lock_for(TURN_MAX),
+        let guard = match when_full {
+            WhenFull::Wait => Some(self.write_back_lock.lock()),
+            WhenFull::Fail => self.write_back_lock.try_lock_for(LOCK_TIMEOUT),
         };
-        let Some(_turn) = turn else {
+        let Some(_guard) = guard else {
             return Err(EngineError::NoSpace("earlier writes still wait to be applied".into()));
         };
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
         self.put_dirty(&dirty, when_full)?;
         if let Some(tip) = dirty.tip {
-            self.written.store(tip.record.number, Ordering::Release);
+            self.written_back.store(tip.record.number, Ordering::Release);
         }
-        self.dirty.lock().written();
-        dirty.passing().for_each(|(key, known)| self.cache.release(key, known));
+        self.dirty.lock().mark_written();
+        dirty.transient().for_each(|(key, state)| self.cache.release(key, state));
         Ok(())
     }
 
     /// The tables may refuse what is in the log: a flush that began meanwhile may have met a full disk.
     fn put_dirty(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
-        let mut waits = false;
+        let mut is_waiting = false;
         loop {
-            let reason = match self.tables.write(dirty) {
+            let reason = match self.storage.write(dirty) {
                 Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => reason,
                 applied => {
-                    if waits {
+                    if is_waiting {
                         self.full_disk.end_wait();
                     }
                     return applied;
                 }
             };
-            if !waits {
-                waits = true;
-                self.make_room();
+            if !is_waiting {
+                is_waiting = true;
+                self.free_disk_space();
                 tracing::error!(
                     reason,
                     "a write is in the log, and waits for room on the disk; until it is applied, others are refused"
@@ -122,42 +122,42 @@ impl<T: Tables> Database<T> {
         &self,
         tier: ReadTier,
     ) -> Result<(T::Snapshot<'_>, Overlay), EngineError> {
-        *self.page_at.lock() = Some(Instant::now());
-        if self.written.load(Ordering::Acquire) >= self.tip().record.number {
-            return Ok((self.tables.snapshot(), Overlay::new()));
+        *self.last_scan_at.lock() = Some(Instant::now());
+        if self.written_back.load(Ordering::Acquire) >= self.tip().record.number {
+            return Ok((self.storage.snapshot(), Overlay::new()));
         }
         if tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
         if self.try_write_back() {
-            return Ok((self.tables.snapshot(), Overlay::new()));
+            return Ok((self.storage.snapshot(), Overlay::new()));
         }
         // Nothing can be written and forgotten between the two.
         let dirty = self.dirty.lock();
-        Ok((self.tables.snapshot(), dirty.overlay()))
+        Ok((self.storage.snapshot(), dirty.overlay()))
     }
 
-    pub(crate) fn expects_pages(&self) -> bool {
-        self.page_at.lock().is_some_and(|at| at.elapsed() < PAGES_EXPECTED)
+    pub(crate) fn expects_scans(&self) -> bool {
+        self.last_scan_at.lock().is_some_and(|at| at.elapsed() < SCAN_WINDOW)
     }
 }
 
 pub(crate) struct WriteBack {
-    signal: Arc<Signal>,
+    signal: Arc<WriteBackSignal>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl WriteBack {
-    pub(crate) fn start<T: Tables>(
+    pub(crate) fn start<T: StorageEngine>(
         database: &Arc<ArcSwap<Database<T>>>,
-        signal: &Arc<Signal>,
+        signal: &Arc<WriteBackSignal>,
     ) -> std::io::Result<Self> {
-        let (database, heard) = (Arc::clone(database), Arc::clone(signal));
+        let (database, thread_signal) = (Arc::clone(database), Arc::clone(signal));
         let work = move || {
             // Requests come first. Where it falls behind, writers lend a hand.
             let _ = rustix::process::nice(NICENESS);
             let mut is_logged = false;
-            while heard.wait() {
+            while thread_signal.wait() {
                 let written = database.load_full().write_back(WhenFull::Wait);
                 if let Err(error) = &written
                     && !is_logged

@@ -18,19 +18,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Budget, EngineError, Held};
+use kvstore_storage::{Budget, EngineError, Reserved};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
-pub use self::waiters::Found;
-pub(crate) use self::waiters::Woken;
+pub use self::waiters::MatchingRecords;
+pub(crate) use self::waiters::Wakeup;
 use self::{
-    applied::{Applied, place_after},
+    applied::{AppliedRecord, cursor_after},
     history::History,
     latest::LatestRecords,
-    page::Page,
-    waiters::Waiters,
+    page::FeedPageBuilder,
+    waiters::FeedWaiters,
 };
 use super::{
     commit_record::CommitRecord,
@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     engine::ReadTier,
-    limits::{CHANGES_TURN_MS_MAX, CHANGES_TURN_RECORDS_MIN},
+    limits::{CHANGES_SLICE_MS_MAX, CHANGES_SLICE_RECORDS_MIN},
     mutant,
 };
 
@@ -46,42 +46,42 @@ use crate::{
 pub struct ChangeFeed {
     budget: Budget,
     history: Arc<dyn History>,
-    tail: RwLock<Tail>,
+    tail: RwLock<FeedTail>,
     opened_at: RecordId,
 }
 
 /// The records of a history that are known to be applied.
-pub(crate) struct Readable {
+pub(crate) struct ReadableRange {
     pub(crate) after: u64,
     pub(crate) end: FeedCursor,
 }
 
 /// The end of what is applied.
-struct Tail {
+struct FeedTail {
     end: FeedCursor,
     /// The last record that came with a copy. What the log has up to there may never have been committed.
-    copied: u64,
+    snapshot_record: u64,
     latest: LatestRecords,
-    waiters: Waiters,
+    waiters: FeedWaiters,
 }
 
 /// A listener that has read everything. It is forgotten once this is dropped.
-pub(crate) struct Waiting {
+pub(crate) struct WatchRegistration {
     feed: Arc<ChangeFeed>,
     prefix: Box<str>,
-    number: u64,
+    id: u64,
     /// The end when the wait began.
     since: FeedCursor,
-    woken: oneshot::Receiver<Woken>,
+    woken: oneshot::Receiver<Wakeup>,
 }
 
-impl Waiting {
+impl WatchRegistration {
     /// Waits until there is something for it. After the deadline, or where there will be nothing any more, the place up to which there was
     /// nothing is the error.
-    pub(crate) async fn until(
+    pub(crate) async fn wait_until(
         &mut self,
         deadline: tokio::time::Instant,
-    ) -> Result<Woken, FeedCursor> {
+    ) -> Result<Wakeup, FeedCursor> {
         if let Ok(woken) = tokio::time::timeout_at(deadline, &mut self.woken).await {
             // A closed feed wakes no listener, and may still be given records.
             return woken.map_err(|_| self.since);
@@ -94,21 +94,21 @@ impl Waiting {
     }
 
     /// What there is for it, once it was woken.
-    pub(crate) fn found(self) -> Found {
+    pub(crate) fn matches(self) -> MatchingRecords {
         let tail = self.feed.tail.read();
-        tail.waiters.found(&self.prefix, self.number, tail.end).unwrap_or_default()
+        tail.waiters.matches(&self.prefix, self.id, tail.end).unwrap_or_default()
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WatchRegistration {
     fn drop(&mut self) {
-        self.feed.tail.write().waiters.remove(&self.prefix, self.number);
+        self.feed.tail.write().waiters.remove(&self.prefix, self.id);
     }
 }
 
 impl ChangeFeed {
     /// The feed of a write-ahead log whose records are all applied.
-    pub(crate) fn of_wal(
+    pub(crate) fn from_wal(
         identity: &str,
         database: &Path,
         log: &WriteAheadLog,
@@ -121,7 +121,7 @@ impl ChangeFeed {
         let end = FeedCursor {
             store,
             record: last.number,
-            run: last.run,
+            run: last.incarnation,
             changes: 0,
             place: (segment, offset),
         };
@@ -130,17 +130,17 @@ impl ChangeFeed {
 
     /// The feed of a history that is applied up to `end`.
     pub fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
-        let tail = Tail {
+        let tail = FeedTail {
             end,
-            copied: 0,
+            snapshot_record: 0,
             latest: LatestRecords::new(&budget),
-            waiters: Waiters::default(),
+            waiters: FeedWaiters::default(),
         };
         Self {
             budget,
             history,
             tail: RwLock::new(tail),
-            opened_at: RecordId { number: end.record, run: end.run },
+            opened_at: RecordId { number: end.record, incarnation: end.run },
         }
     }
 
@@ -151,18 +151,18 @@ impl ChangeFeed {
             let tail = self.tail.read();
             (
                 tail.end,
-                tail.latest.are_wanted(false) || !tail.waiters.are_none(),
+                tail.latest.are_wanted(false) || !tail.waiters.is_empty(),
                 tail.latest.record_bytes_max(),
             )
         };
-        let copy = if is_wanted {
-            Applied::copy(id, before.run, changes, next, record_bytes_max)
+        let cached = if is_wanted {
+            AppliedRecord::shared_copy(id, before.run, changes, next, record_bytes_max)
         } else {
             None
         };
         let mut tail = self.tail.write();
-        tail.end = place_after(before.store, id, next);
-        match copy {
+        tail.end = cursor_after(before.store, id, next);
+        match cached {
             Some(record) => tail.latest.push(record),
             None if !is_wanted => tail.latest.clear(),
             None => {}
@@ -181,9 +181,9 @@ impl ChangeFeed {
     }
 
     /// The log itself, for a reader of whole records.
-    pub(crate) fn history(&self) -> (&dyn History, Readable) {
+    pub(crate) fn history(&self) -> (&dyn History, ReadableRange) {
         let tail = self.tail.read();
-        (&*self.history, Readable { after: tail.copied, end: tail.end })
+        (&*self.history, ReadableRange { after: tail.snapshot_record, end: tail.end })
     }
 
     /// Goes on after a copy from another node. The changes in between are unknown: every earlier cursor ends, also that of a waiting listener.
@@ -192,19 +192,19 @@ impl ChangeFeed {
         if !mutant::is("listeners-sleep-through-a-copy") {
             let before = tail.end;
             tail.waiters.interrupt(before);
-            tail.copied = id.number;
+            tail.snapshot_record = id.number;
         }
-        tail.end = place_after(tail.end.store, id, LogOffset::default());
+        tail.end = cursor_after(tail.end.store, id, LogOffset::default());
         tail.latest.clear();
     }
 
     /// Invalidates the cursors before a record, as if the log began there.
-    pub fn forget_until(&self, record: u64) {
-        self.tail.write().copied = record;
+    pub fn invalidate_until(&self, record: u64) {
+        self.tail.write().snapshot_record = record;
     }
 
     /// Has cursors carry what tells this history from others, once that is known.
-    pub fn belongs_to(&self, store: u32) {
+    pub fn set_store_id(&self, store: u32) {
         self.tail.write().end.store = store;
     }
 
@@ -214,16 +214,16 @@ impl ChangeFeed {
     }
 
     /// Lets a listener wait that has read up to its place. `None` where there is more to read.
-    pub(crate) fn wait(self: &Arc<Self>, query: &FeedQuery) -> Option<Waiting> {
+    pub(crate) fn wait(self: &Arc<Self>, query: &FeedQuery) -> Option<WatchRegistration> {
         let mut tail = self.tail.write();
         if tail.end.record != query.after.record {
             return None;
         }
-        let (number, woken) = tail.waiters.add(&query.prefix);
-        Some(Waiting {
+        let (id, woken) = tail.waiters.add(&query.prefix);
+        Some(WatchRegistration {
             feed: Arc::clone(self),
             prefix: query.prefix.clone(),
-            number,
+            id,
             since: tail.end,
             woken,
         })
@@ -236,69 +236,75 @@ impl ChangeFeed {
     pub fn read(
         &self,
         query: &FeedQuery,
-        found: &Found,
+        matches: &MatchingRecords,
         tier: ReadTier,
-    ) -> Result<Held<FeedPage>, EngineError> {
+    ) -> Result<Reserved<FeedPage>, EngineError> {
         self.read_until(
             query,
-            found,
+            matches,
             tier,
-            Instant::now() + Duration::from_millis(CHANGES_TURN_MS_MAX),
+            Instant::now() + Duration::from_millis(CHANGES_SLICE_MS_MAX),
         )
     }
 
     fn read_until(
         &self,
         query: &FeedQuery,
-        found: &Found,
+        matches: &MatchingRecords,
         tier: ReadTier,
         deadline: Instant,
-    ) -> Result<Held<FeedPage>, EngineError> {
-        let (end, copied) = {
+    ) -> Result<Reserved<FeedPage>, EngineError> {
+        let (end, snapshot_record) = {
             let tail = self.tail.read();
-            (tail.end, tail.copied)
+            (tail.end, tail.snapshot_record)
         };
         let is_end = query.after.record == end.record
             && query.after.run == end.run
             && query.after.changes == 0;
         if query.after.store != end.store
-            || query.after.record < copied
+            || query.after.record < snapshot_record
             || !is_end && query.after.record >= end.record
         {
             return Err(EngineError::Purged);
         }
         let mut next = query.after;
-        let mut page = Page::new(&*self.history, &self.budget, query, tier);
+        let mut page = FeedPageBuilder::new(&*self.history, &self.budget, query, tier);
         let has_time = |next: &FeedCursor| {
-            next.record < query.after.record + CHANGES_TURN_RECORDS_MIN || Instant::now() < deadline
+            next.record < query.after.record + CHANGES_SLICE_RECORDS_MIN
+                || Instant::now() < deadline
         };
         while next.record < end.record && !page.is_full() && has_time(&next) {
-            if let Some(skipped_to) = found.skip(&next) {
+            if let Some(skipped_to) = matches.skip(&next) {
                 next = skipped_to;
                 continue;
             }
-            next = match page.take_record(&next, self.latest(next.record + 1)) {
+            next = match page.add_record(&next, self.latest(next.record + 1)) {
                 // What was read before is an answer.
-                Err(EngineError::WouldBlock | EngineError::NoRoom) if !page.events.is_empty() => {
+                Err(EngineError::WouldBlock | EngineError::OutOfMemory)
+                    if !page.events.is_empty() =>
+                {
                     break;
                 }
-                taken => taken?,
+                result => result?,
             };
         }
         // The same place, also where the log goes on in another file.
         let next = if next.record == end.record { end } else { next };
-        Ok(Held { value: FeedPage { events: page.events, next }, share: page.share })
+        Ok(Reserved {
+            value: FeedPage { events: page.events, next },
+            reservation: page.reservation,
+        })
     }
 
     /// A record that is kept in memory.
-    fn latest(&self, number: u64) -> Option<Arc<Applied>> {
+    fn latest(&self, number: u64) -> Option<Arc<AppliedRecord>> {
         let tail = self.tail.read();
         // To say it each time would have all readers take turns.
         let is_wanted = tail.latest.are_wanted(true);
         let latest = tail.latest.get(number);
         drop(tail);
         if !is_wanted {
-            self.tail.write().latest.want();
+            self.tail.write().latest.renew();
         }
         latest
     }

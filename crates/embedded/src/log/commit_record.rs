@@ -45,13 +45,13 @@ pub struct CommitRecord {
 pub struct KeyChange {
     pub key: Key,
     /// What was stored under it, also if it had expired: its value and its place in the index by expiry must go.
-    pub before: Option<Stored>,
-    pub after: After,
+    pub before: Option<PreviousEntry>,
+    pub after: NewState,
 }
 
 /// As much of an entry as finds all that is stored of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stored {
+pub struct PreviousEntry {
     pub(crate) revision: Revision,
     pub(crate) expires_at: Option<Timestamp>,
     /// Whether its value lies apart from its record.
@@ -60,7 +60,7 @@ pub struct Stored {
 
 /// The new state of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum After {
+pub enum NewState {
     Put(Header, Value),
     /// Deleted by the batch of this revision.
     Deleted(Revision),
@@ -72,16 +72,16 @@ pub enum After {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestChange {
     /// It is kept, in place of one that had ended.
-    Kept { key: IdempotencyKey, record: IdempotencyRecord, ended: Option<Timestamp> },
+    Inserted { key: IdempotencyKey, record: IdempotencyRecord, replaced: Option<Timestamp> },
     /// It is gone: its time was over, or there were too many.
-    Forgotten { key: IdempotencyKey, stamp: Timestamp },
+    Evicted { key: IdempotencyKey, stamp: Timestamp },
 }
 
 impl CommitRecord {
     /// When the first of the entries that it puts expires, if one does.
     pub fn first_expiry(&self) -> Option<Timestamp> {
         let expiry = |change: &KeyChange| {
-            if let After::Put(header, _) = &change.after { header.expires_at } else { None }
+            if let NewState::Put(header, _) = &change.after { header.expires_at } else { None }
         };
         self.keys.iter().filter_map(expiry).min()
     }

@@ -7,35 +7,35 @@ use parking_lot::Mutex;
 
 use super::{
     CommitLog,
-    archive_hold::ArchiveHold,
+    archive_retention::ArchiveRetention,
     change_feed::ChangeFeed,
     commit_record::CommitRecord,
     wal::{
-        AppendError, LogFigures, RecordId, WriteAheadLog,
+        AppendError, LogStats, RecordId, WriteAheadLog,
         mark::{AppliedPosition, HighWaterMark},
     },
 };
-use crate::{config::ChangesKept, state::State};
+use crate::{config::ChangeRetention, state::State};
 
 /// The log of one database.
 pub(crate) struct LocalLog {
     /// Held while a record is synced, so nothing that an async worker calls may take it.
     wal: Mutex<WriteAheadLog>,
-    figures: Arc<LogFigures>,
+    stats: Arc<LogStats>,
     feed: Arc<ChangeFeed>,
     /// Set once what was recovered is served.
     mark: OnceLock<HighWaterMark>,
-    archive: Option<Arc<ArchiveHold>>,
+    archive: Option<Arc<ArchiveRetention>>,
 }
 
 impl LocalLog {
     pub(crate) fn new(
         wal: WriteAheadLog,
         feed: ChangeFeed,
-        archive: Option<Arc<ArchiveHold>>,
+        archive: Option<Arc<ArchiveRetention>>,
     ) -> Self {
         Self {
-            figures: wal.figures(),
+            stats: wal.stats(),
             wal: Mutex::new(wal),
             feed: Arc::new(feed),
             mark: OnceLock::new(),
@@ -44,21 +44,22 @@ impl LocalLog {
     }
 
     /// Notes from now on how far acknowledged writes go.
-    pub(crate) fn keep(&self, mark: HighWaterMark) {
+    pub(crate) fn set_high_water_mark(&self, mark: HighWaterMark) {
         // It is done once.
         let _ = self.mark.set(mark);
     }
 
     fn append(&self, record: &CommitRecord) -> Result<RecordId, EngineError> {
-        let mut heads = Vec::with_capacity(128 * (record.keys.len() + record.requests.len()) + 64);
-        record.encode_heads(&mut heads);
-        let appended = self.wal.lock().append(&heads, record.values());
+        let mut headers =
+            Vec::with_capacity(128 * (record.keys.len() + record.requests.len()) + 64);
+        record.encode_headers(&mut headers);
+        let appended = self.wal.lock().append(&headers, record.values());
         let id = appended.map_err(|error| match error {
-            AppendError::NoRoom(error) => EngineError::NoSpace(error.to_string()),
+            AppendError::NoSpace(error) => EngineError::NoSpace(error.to_string()),
             AppendError::Failed(error) => EngineError::Write(format!("the log: {error}")),
         })?;
         if let Some(mark) = self.mark.get() {
-            mark.note(AppliedPosition { record: id.number, position: record.position });
+            mark.advance(AppliedPosition { record: id.number, position: record.position });
         }
         Ok(id)
     }
@@ -77,27 +78,26 @@ impl CommitLog for LocalLog {
         &self.feed
     }
 
-    fn figures(&self) -> &LogFigures {
-        &self.figures
+    fn stats(&self) -> &LogStats {
+        &self.stats
     }
 
-    fn purge(&self, persisted: u64, kept: &ChangesKept, missing_bytes: u64) -> bool {
+    fn purge(&self, persisted: u64, retention: &ChangeRetention, missing_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
-        let released = self
-            .archive
-            .as_ref()
-            .map_or(u64::MAX, |hold| hold.released(&wal.closed_segments(), missing_bytes));
-        wal.purge(persisted.min(released), kept, missing_bytes);
+        let purgeable = self.archive.as_ref().map_or(u64::MAX, |archive| {
+            archive.purgeable_until(&wal.closed_segments(), missing_bytes)
+        });
+        wal.purge(persisted.min(purgeable), retention, missing_bytes);
         wal.last().number > persisted
     }
 
-    fn has_room(&self) -> bool {
-        self.wal.lock().has_room()
+    fn has_space(&self) -> bool {
+        self.wal.lock().has_space()
     }
 
     #[cfg(test)]
-    fn during_sync(&self, act: &mut dyn FnMut()) {
+    fn during_sync(&self, action: &mut dyn FnMut()) {
         let _held = self.wal.lock();
-        act();
+        action();
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! On one node the order is that of its write-ahead log (`local.rs`).
 
-pub(crate) mod archive_hold;
+pub(crate) mod archive_retention;
 pub(crate) mod change_feed;
 pub(crate) mod commit_record;
 pub(crate) mod local;
@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use kvstore_storage::EngineError;
 
-use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogFigures};
-use crate::{config::ChangesKept, state::State};
+use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogStats};
+use crate::{config::ChangeRetention, state::State};
 
 /// Orders records, and has them applied.
 pub trait CommitLog: Send + Sync {
@@ -32,7 +32,7 @@ pub trait CommitLog: Send + Sync {
 
     /// Whether a group that changed nothing is a record all the same: where other nodes read too, they must not see what it rests on any later
     /// than who was told of it.
-    fn keeps_refusals(&self) -> bool {
+    fn logs_rejections(&self) -> bool {
         false
     }
 
@@ -40,16 +40,16 @@ pub trait CommitLog: Send + Sync {
     fn change_feed(&self) -> &Arc<ChangeFeed>;
 
     /// Its figures, without a wait for an append.
-    fn figures(&self) -> &LogFigures;
+    fn stats(&self) -> &LogStats;
 
     /// Deletes files with nothing but records up to `persisted`: those beyond what is kept for listeners, and of the others as many as the
     /// disk is missing bytes. Returns whether later records are left.
-    fn purge(&self, persisted: u64, kept: &ChangesKept, missing_bytes: u64) -> bool;
+    fn purge(&self, persisted: u64, retention: &ChangeRetention, missing_bytes: u64) -> bool;
 
     /// Whether the disk has room for a small record.
-    fn has_room(&self) -> bool;
+    fn has_space(&self) -> bool;
 
     /// Does something as if a record were synced meanwhile.
     #[cfg(test)]
-    fn during_sync(&self, act: &mut dyn FnMut());
+    fn during_sync(&self, action: &mut dyn FnMut());
 }

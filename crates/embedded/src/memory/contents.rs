@@ -1,25 +1,25 @@
-//! `Contents`: all that a memory engine holds, and what each operation does to it.
+//! `MemoryContents`: all that a memory engine holds, and what each operation does to it.
 
 use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
 
 use bytes::Bytes;
-use kvstore_storage::{Allowance, EngineError, Position};
+use kvstore_storage::{EngineError, Position, ResponseReservation};
 use kvstore_types::{
     Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp, Value,
     WriteBatch, evaluate, next_stamp,
 };
 
-use super::records::Records;
+use super::records::IdempotencyRecords;
 
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct MemoryContents {
     pub(super) position: Position,
     pub(super) entries: BTreeMap<Key, (Header, Value)>,
-    pub(super) records: Records,
+    pub(super) records: IdempotencyRecords,
     pub(super) meta: BTreeMap<String, Bytes>,
 }
 
-impl Contents {
+impl MemoryContents {
     pub(super) fn headers(&self, batch: &WriteBatch) -> Vec<Option<Header>> {
         batch
             .items()
@@ -65,14 +65,14 @@ impl Contents {
 
     pub(super) fn get(&self, key: &Key, projection: Projection, now: Timestamp) -> Option<Entry> {
         let (header, value) = self.entries.get(key)?;
-        header.is_live(now).then(|| shown(key, header, value, projection))
+        header.is_live(now).then(|| to_entry(key, header, value, projection))
     }
 
     pub(super) fn read_range(
         &self,
         scan: &RangeQuery,
         now: Timestamp,
-        room: &mut Allowance,
+        reservation: &mut ResponseReservation,
     ) -> Result<Page, EngineError> {
         let (low, high) = match (&scan.after, scan.reverse) {
             (None, _) => (Bound::Unbounded, Bound::Unbounded),
@@ -82,9 +82,9 @@ impl Contents {
         let span =
             self.entries.range::<Key, _>((low, high)).filter(|(key, _)| scan.range.contains(key));
         if scan.reverse {
-            self.page(span.rev(), scan, now, room)
+            self.page(span.rev(), scan, now, reservation)
         } else {
-            self.page(span, scan, now, room)
+            self.page(span, scan, now, reservation)
         }
     }
 
@@ -94,18 +94,18 @@ impl Contents {
         span: impl Iterator<Item = (&'a Key, &'a (Header, Value))>,
         scan: &RangeQuery,
         now: Timestamp,
-        room: &mut Allowance,
+        reservation: &mut ResponseReservation,
     ) -> Result<Page, EngineError> {
         let mut page = Page { applied: self.position.revision, ..Page::default() };
         let (mut examined, mut last) = (0, None);
         for (key, (header, value)) in span {
-            let is_shown = header.is_live(now) && scan.selects(key.as_str());
-            let entry = is_shown.then(|| shown(key, header, value, scan.projection));
+            let is_visible = header.is_live(now) && scan.selects(key.as_str());
+            let entry = is_visible.then(|| to_entry(key, header, value, scan.projection));
             let is_full = page.entries.len() >= scan.limit || examined >= scan.records_max();
             if is_full
                 || !entry
                     .as_ref()
-                    .map_or(Ok(true), |entry| room.take_for_page(key, value_len(entry)))?
+                    .map_or(Ok(true), |entry| reservation.reserve_for_page(key, value_len(entry)))?
             {
                 page.next = last;
                 break;
@@ -118,7 +118,7 @@ impl Contents {
     }
 }
 
-fn shown(key: &Key, header: &Header, value: &Value, projection: Projection) -> Entry {
+fn to_entry(key: &Key, header: &Header, value: &Value, projection: Projection) -> Entry {
     let (bytes, media_type) = (&value.bytes, &value.media_type);
     let value = (projection == Projection::Full).then(|| bytes.clone());
     Entry { key: key.clone(), header: *header, media_type: media_type.clone(), value }

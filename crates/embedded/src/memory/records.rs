@@ -6,7 +6,7 @@ use kvstore_storage::limits::IDEMPOTENCY_BYTES_MAX;
 use kvstore_types::{IdempotencyKey, IdempotencyRecord, Timestamp};
 
 #[derive(Debug)]
-pub(super) struct Records {
+pub(super) struct IdempotencyRecords {
     by_key: BTreeMap<IdempotencyKey, IdempotencyRecord>,
     /// Keys in the order of their stamps, with the bytes each takes. A stamp belongs to one batch, so it names one record.
     by_age: BTreeMap<Timestamp, (IdempotencyKey, u64)>,
@@ -14,13 +14,13 @@ pub(super) struct Records {
     bytes_max: u64,
 }
 
-impl Default for Records {
+impl Default for IdempotencyRecords {
     fn default() -> Self {
         Self::limited_to(IDEMPOTENCY_BYTES_MAX)
     }
 }
 
-impl Records {
+impl IdempotencyRecords {
     pub(super) const fn limited_to(bytes_max: u64) -> Self {
         Self { by_key: BTreeMap::new(), by_age: BTreeMap::new(), bytes: 0, bytes_max }
     }
@@ -49,15 +49,15 @@ impl Records {
     }
 
     /// Removes what no longer counts at this store time, and says how many records that were.
-    pub(super) fn remove_ended(&mut self, now: Timestamp) -> usize {
-        let ended: Vec<_> = self
+    pub(super) fn remove_expired(&mut self, now: Timestamp) -> usize {
+        let expired: Vec<_> = self
             .by_key
             .iter()
             .filter(|(_, record)| !record.is_live(now))
             .map(|(key, _)| key.clone())
             .collect();
-        ended.iter().for_each(|key| self.remove(key));
-        ended.len()
+        expired.iter().for_each(|key| self.remove(key));
+        expired.len()
     }
 
     fn remove(&mut self, key: &IdempotencyKey) {

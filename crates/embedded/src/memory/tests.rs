@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvstore_types::{IdempotencyKey, Item, Mutation, Outcome, limits::IDEMPOTENCY_KEPT_SECONDS};
 
-use super::{records::Records, *};
+use super::{records::IdempotencyRecords, *};
 
 fn put(key: &str, idempotency: Option<&str>) -> Proposal {
     let mutation = Mutation::Put { value: "value".into(), ttl: None };
@@ -28,12 +28,14 @@ fn is_replay(outcome: &Outcome) -> bool {
 }
 
 #[test]
-fn the_oldest_records_go_when_their_sum_is_over_the_limit() {
+fn oldest_records_are_evicted_when_size_limit_is_exceeded() {
     let engine = MemoryEngine::default();
     apply(&engine, put("a", Some("first")), 1);
     let bytes_of_one = engine.contents.read().records.bytes();
-    *engine.contents.write() =
-        Contents { records: Records::limited_to(bytes_of_one * 2), ..Contents::default() };
+    *engine.contents.write() = MemoryContents {
+        records: IdempotencyRecords::limited_to(bytes_of_one * 2),
+        ..MemoryContents::default()
+    };
     for (at, key) in ["first", "secnd", "third"].into_iter().enumerate() {
         assert!(!is_replay(&apply(&engine, put("a", Some(key)), 10 + at as i64)), "{key} is new");
     }
@@ -44,7 +46,7 @@ fn the_oldest_records_go_when_their_sum_is_over_the_limit() {
 }
 
 #[test]
-fn reclaiming_removes_ended_records_alone() {
+fn reclaim_removes_only_expired_records() {
     let engine = MemoryEngine::default();
     let day = i64::try_from(IDEMPOTENCY_KEPT_SECONDS).unwrap() * 1_000_000;
     apply(&engine, put("a", Some("old")), 1);

@@ -11,7 +11,7 @@ use std::{
 
 use rocksdb::{DB, WriteBatch, WriteBufferManager};
 
-use super::{families::FAMILIES, options::unlogged};
+use super::{column_families::COLUMN_FAMILIES, options::without_wal};
 
 const PAUSE: Duration = Duration::from_millis(1);
 /// After so many pauses the write goes on: RocksDB has a limit for each family, and memory that is late is better than no writes.
@@ -22,11 +22,11 @@ const PAUSES_MAX: u32 = 1_000;
     clippy::disallowed_methods,
     reason = "it is a wait for a condition with a deadline, and RocksDB tells nobody when the condition holds"
 )]
-pub(crate) fn wait_for_room(buffers: &WriteBufferManager, db: &DB) {
+pub(crate) fn wait_for_capacity(buffers: &WriteBufferManager, db: &DB) {
     for _ in 0..PAUSES_MAX {
         // With each write RocksDB looks whether a flush is due. An error is told to the write that follows.
         if buffers.get_usage() < buffers.get_buffer_size()
-            || db.write_opt(WriteBatch::default(), &unlogged()).is_err()
+            || db.write_opt(WriteBatch::default(), &without_wal()).is_err()
         {
             return;
         }
@@ -35,14 +35,14 @@ pub(crate) fn wait_for_room(buffers: &WriteBufferManager, db: &DB) {
 }
 
 /// Tables at level 0 up to which writes are not held back.
-const TABLES_MAX: u64 = 32;
+const LEVEL_0_FILES_MAX: u64 = 32;
 /// With so many tables more, writes are held back to half of the rate.
-const TABLES_PER_HALF: u64 = 4;
+const FILES_PER_HALVING: u64 = 4;
 /// The rate with one table more than that.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 const DELAY_MAX: Duration = Duration::from_millis(600);
 /// It is looked at the tables after so many bytes.
-const LOOK_EVERY_BYTES: u64 = 256 << 10;
+const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
 
 /// Holds writes back to the rate at which compaction takes tables off level 0.
 #[derive(Default)]
@@ -61,9 +61,9 @@ impl CompactionDebt {
     #[expect(clippy::disallowed_methods, reason = "a rate is held by waiting")]
     pub(crate) fn wait(&self, db: &DB) {
         let bytes = self.bytes.load(Ordering::Relaxed);
-        if bytes >= LOOK_EVERY_BYTES {
+        if bytes >= CHECK_INTERVAL_BYTES {
             self.bytes.store(0, Ordering::Relaxed);
-            let delay = delay(bytes, tables_at_level_0(db));
+            let delay = delay(bytes, level_0_file_count(db));
             self.waited_us
                 .fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
             std::thread::sleep(delay);
@@ -76,18 +76,20 @@ impl CompactionDebt {
     }
 }
 
-fn delay(bytes: u64, tables: u64) -> Duration {
-    let Some(behind) = tables.checked_sub(TABLES_MAX + 1) else { return Duration::ZERO };
-    let halves = u32::try_from(behind / TABLES_PER_HALF).unwrap_or(u32::MAX);
-    let rate = BYTES_PER_SECOND.checked_shr(halves).unwrap_or(0).max(1);
+fn delay(bytes: u64, files: u64) -> Duration {
+    let Some(excess_files) = files.checked_sub(LEVEL_0_FILES_MAX + 1) else {
+        return Duration::ZERO;
+    };
+    let halvings = u32::try_from(excess_files / FILES_PER_HALVING).unwrap_or(u32::MAX);
+    let rate = BYTES_PER_SECOND.checked_shr(halvings).unwrap_or(0).max(1);
     Duration::from_millis(bytes.saturating_mul(1_000) / rate).min(DELAY_MAX)
 }
 
-fn tables_at_level_0(db: &DB) -> u64 {
-    let of_family = |name: &&str| {
+fn level_0_file_count(db: &DB) -> u64 {
+    let file_count = |name: &&str| {
         db.property_value_cf(db.cf_handle(name)?, "rocksdb.num-files-at-level0").ok()??.parse().ok()
     };
-    FAMILIES.iter().filter_map(of_family).max().unwrap_or(0)
+    COLUMN_FAMILIES.iter().filter_map(file_count).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -95,13 +97,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_falls_with_each_table_that_waits_and_no_write_waits_for_long() {
-        let delays = [0, TABLES_MAX, TABLES_MAX + 1, TABLES_MAX + 9, TABLES_MAX + 17]
-            .map(|tables| delay(1 << 20, tables).as_millis());
+    fn delay_grows_with_level_0_files_and_is_capped() {
+        let delays = [
+            0,
+            LEVEL_0_FILES_MAX,
+            LEVEL_0_FILES_MAX + 1,
+            LEVEL_0_FILES_MAX + 9,
+            LEVEL_0_FILES_MAX + 17,
+        ]
+        .map(|files| delay(1 << 20, files).as_millis());
         assert_eq!(delays, [0, 0, 15, 62, 250]);
         assert_eq!(delay(8 << 20, 1_000_000), DELAY_MAX);
         assert!(
-            delay(1_000, TABLES_MAX + 17) < Duration::from_millis(1),
+            delay(1_000, LEVEL_0_FILES_MAX + 17) < Duration::from_millis(1),
             "small writes make no tables"
         );
     }

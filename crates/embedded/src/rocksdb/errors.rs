@@ -1,4 +1,4 @@
-//! RocksDB's errors in the store's terms. Failures of background work are in `damage.rs`.
+//! RocksDB's errors in the store's terms. Failures of background work are in `corruption.rs`.
 //!
 //! Damage is what was read and is wrong, and what RocksDB's own lists name and is not there.
 
@@ -7,31 +7,31 @@ use rocksdb::{Error, ErrorKind};
 
 pub(crate) fn open_error(error: Error) -> OpenError {
     match error.kind() {
-        _ if is_damage(&error) => OpenError::Damaged(error.to_string()),
-        _ if full_disk(error.as_ref()).is_some() => OpenError::Full(error.to_string()),
+        _ if is_corruption(&error) => OpenError::Corrupt(error.to_string()),
+        _ if disk_full_reason(error.as_ref()).is_some() => OpenError::DiskFull(error.to_string()),
         _ => OpenError::Other(error.to_string()),
     }
 }
 
-pub(crate) fn is_damage(error: &Error) -> bool {
+pub(crate) fn is_corruption(error: &Error) -> bool {
     error.kind() == ErrorKind::Corruption || error.as_ref().contains("No such file or directory")
 }
 
 /// What the system said of a disk without room, if that is the error.
-pub(crate) fn full_disk(error: &str) -> Option<&'static str> {
+pub(crate) fn disk_full_reason(error: &str) -> Option<&'static str> {
     ["No space left on device", "Disk quota exceeded"].into_iter().find(|text| error.contains(text))
 }
 
 pub(crate) fn read_error(error: Error) -> EngineError {
     match error.kind() {
         ErrorKind::Incomplete => EngineError::WouldBlock,
-        _ if is_damage(&error) => EngineError::Damaged(error.to_string()),
+        _ if is_corruption(&error) => EngineError::Corrupt(error.to_string()),
         _ => EngineError::Read(error.to_string()),
     }
 }
 
 pub(crate) fn write_error(error: Error) -> EngineError {
-    match full_disk(error.as_ref()) {
+    match disk_full_reason(error.as_ref()) {
         Some(reason) => EngineError::NoSpace(reason.to_owned()),
         None => EngineError::Write(error.to_string()),
     }

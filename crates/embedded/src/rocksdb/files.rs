@@ -7,22 +7,22 @@ use kvstore_storage::{OpenError, permissions};
 use crate::data_dir::open_errors::file_error;
 
 /// Refuses a directory without a database. RocksDB would make an empty one there, and delete the tables that the empty one does not know.
-pub(super) fn check_is_whole(database: &Path) -> Result<(), OpenError> {
-    let refusal = |file: &Path, error: &io::Error| match error.kind() {
+pub(super) fn check_manifest_exists(database: &Path) -> Result<(), OpenError> {
+    let to_open_error = |file: &Path, error: &io::Error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
-            OpenError::Damaged(format!("{} is missing", file.display()))
+            OpenError::Corrupt(format!("{} is missing", file.display()))
         }
-        io::ErrorKind::PermissionDenied => permissions::refusal(database, file.to_owned()),
+        io::ErrorKind::PermissionDenied => permissions::permission_error(database, file.to_owned()),
         _ => file_error(file.display(), error),
     };
     let current = database.join("CURRENT");
-    let named = fs::read(&current).map_err(|error| refusal(&current, &error))?;
-    let manifest = database.join(String::from_utf8_lossy(&named).trim_end());
-    fs::metadata(&manifest).map(drop).map_err(|error| refusal(&manifest, &error))
+    let manifest_name = fs::read(&current).map_err(|error| to_open_error(&current, &error))?;
+    let manifest = database.join(String::from_utf8_lossy(&manifest_name).trim_end());
+    fs::metadata(&manifest).map(drop).map_err(|error| to_open_error(&manifest, &error))
 }
 
 /// Whether tables or log files lie in a directory. A database that was never finished has none.
-pub(super) fn holds_data(database: &Path) -> io::Result<bool> {
+pub(super) fn contains_data_files(database: &Path) -> io::Result<bool> {
     let files = match fs::read_dir(database) {
         Ok(files) => files.map(|file| Ok(file?.path())).collect::<io::Result<Vec<_>>>()?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -54,7 +54,7 @@ pub(super) fn check_blob_files(
     }
     match expected().saturating_sub(found) {
         0 => Ok(()),
-        missing => Err(OpenError::Damaged(format!(
+        missing => Err(OpenError::Corrupt(format!(
             "{missing} bytes of the files with large values (*.blob) are missing in {}",
             path.display()
         ))),

@@ -26,28 +26,28 @@ use rocksdb::{DB, Direction, ErrorKind, IteratorMode, ReadOptions, WriteBatch};
 
 use super::{
     backpressure,
-    damage::{Damage, table_in},
+    column_families::{ENTRIES, EXPIRY, META, REQUESTS, column_family, flush},
+    corruption::{CorruptionState, data_file_in_error},
     errors::{open_error, read_error, write_error},
-    families::{ENTRIES, EXPIRY, META, REQUESTS, family, flush},
-    options::{Resources, unlogged},
+    options::{SharedResources, without_wal},
 };
 use crate::{
     data_dir::{
         data_directory::DataDirectory,
         format_1_mark,
         identity::DATA_FORMAT,
-        open_errors::{file_error, start_error},
+        open_errors::{file_error, startup_error},
     },
     disk::small_files::write_atomically,
     durable::database::decode_tip,
     limits::RESTORED_REVISIONS_SKIPPED,
     log::{
         commit_record::request_bytes,
-        wal::mark::{self, ACCEPT},
+        wal::mark::{self, ACCEPT_LOSS_FILE},
     },
-    tables::layout::{
-        POSITION, Placement, QUEUE, Record, Tip, encode_expiry, expiry_key, parse_queue_key,
-        record_key,
+    storage_engine::layout::{
+        EntryRecord, POSITION_KEY, Placement, QUEUE_PREFIX, Tip, encode_expiry, expiry_key,
+        parse_queue_key, record_key,
     },
 };
 
@@ -69,9 +69,13 @@ pub(crate) struct TornTail {
 }
 
 /// Compares the log and the mark of a database with the last sequence number that was recovered.
-pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<LogRemainder> {
+pub(crate) fn inspect_logs(
+    database: &Path,
+    store: &str,
+    recovered: u64,
+) -> io::Result<LogRemainder> {
     let mut found = LogRemainder::default();
-    if let Some(acknowledged) = format_1_mark::acknowledged(database, store)
+    if let Some(acknowledged) = format_1_mark::acknowledged_sequence(database, store)
         .filter(|acknowledged| *acknowledged > recovered)
     {
         found.missing = Some(format!(
@@ -79,13 +83,13 @@ pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<L
         ));
     }
     for file in log::files(database)? {
-        let log::Contents { last, end, written_until } = log::read(&file, recovered)?;
+        let log::LogFileSummary { last, end, written_until } = log::read(&file, recovered)?;
         if last > recovered {
-            let damaged = format!(
+            let message = format!(
                 "{} has whole records up to number {last}, and the log is damaged after number {recovered}",
                 file.display()
             );
-            found.missing.get_or_insert(damaged);
+            found.missing.get_or_insert(message);
         }
         if written_until > end {
             found.torn.push(TornTail { file, from: end });
@@ -98,53 +102,55 @@ pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<L
 pub(crate) fn prepare(
     database: &Path,
     directory: &DataDirectory,
-    resources: &Resources,
+    resources: &SharedResources,
 ) -> Result<(), OpenError> {
     let root = directory.root();
     let accepts_loss = mark::accepts_loss(root);
     let unusable =
         |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let identity = fs::read_to_string(root.join("IDENTITY")).map_err(unusable)?;
-    let raised = raised(&identity);
+    let upgraded = upgrade_identity(&identity);
     let files = log::files(database).map_err(unusable)?;
-    if files.is_empty() && raised == identity {
+    if files.is_empty() && upgraded == identity {
         return Ok(());
     }
     if accepts_loss {
-        let kept = kept_logs(directory, database);
+        let quarantined = log_quarantine_dir(directory, database);
         // Also where no log file is left: it tells the migration that writes are missing.
-        create_private_dir(&kept).map_err(unusable)?;
+        create_private_dir(&quarantined).map_err(unusable)?;
         for file in &files {
-            keep(file, 0, &kept).map_err(unusable)?;
+            quarantine_tail(file, 0, &quarantined).map_err(unusable)?;
         }
-        tracing::error!(kept = %kept.display(), "the log was cut where it was damaged, as the operator accepted; a copy of all of it is set aside");
+        tracing::error!(kept = %quarantined.display(), "the log was cut where it was damaged, as the operator accepted; a copy of all of it is set aside");
     } else if database.join("CURRENT").exists() {
         for TornTail { file, from } in check(database, directory, resources, files)? {
-            let kept = keep(&file, from, &kept_logs(directory, database)).map_err(unusable)?;
-            tracing::warn!(file = %file.display(), offset = from, kept = %kept.display(),
+            let quarantined =
+                quarantine_tail(&file, from, &log_quarantine_dir(directory, database))
+                    .map_err(unusable)?;
+            tracing::warn!(file = %file.display(), offset = from, kept = %quarantined.display(),
                 "the log ended in a write that was cut off, as a crash leaves it before it is acknowledged; it is set aside");
         }
     }
-    if raised != identity {
-        write_atomically(&root.join("IDENTITY"), &raised).map_err(unusable)?;
+    if upgraded != identity {
+        write_atomically(&root.join("IDENTITY"), &upgraded).map_err(unusable)?;
     }
-    if accepts_loss { forget_missing_logs(database, resources) } else { Ok(()) }
+    if accepts_loss { untrack_missing_logs(database, resources) } else { Ok(()) }
 }
 
 /// An identity with the present format.
-fn raised(identity: &str) -> String {
-    let is_of_format_1 = |line: &str| {
+fn upgrade_identity(identity: &str) -> String {
+    let is_format_1_line = |line: &str| {
         line.strip_prefix("kvstore format ").is_some_and(|format| format.trim() == "1")
     };
-    let raise = |line| {
-        if is_of_format_1(line) {
+    let upgrade = |line| {
+        if is_format_1_line(line) {
             format!("kvstore format {DATA_FORMAT}\n")
         } else {
             format!("{line}\n")
         }
     };
-    if identity.lines().any(is_of_format_1) {
-        identity.lines().map(raise).collect()
+    if identity.lines().any(is_format_1_line) {
+        identity.lines().map(upgrade).collect()
     } else {
         identity.to_owned()
     }
@@ -154,80 +160,81 @@ fn raised(identity: &str) -> String {
 fn check(
     database: &Path,
     directory: &DataDirectory,
-    resources: &Resources,
+    resources: &SharedResources,
     files: Vec<PathBuf>,
 ) -> Result<Vec<TornTail>, OpenError> {
-    let refusal = |what: &str| {
+    let missing_writes_error = |detail: &str| {
         Err(OpenError::Incomplete(format!(
-            "acknowledged writes are missing from {}: {what}. Nothing was changed. If its *.log files were deleted, emptied or replaced, put \
+            "acknowledged writes are missing from {}: {detail}. Nothing was changed. If its *.log files were deleted, emptied or replaced, put \
              them back; else restore a backup. To serve without the missing writes, make an empty file {} and start again",
             database.display(),
-            directory.root().join(ACCEPT).display()
+            directory.root().join(ACCEPT_LOSS_FILE).display()
         )))
     };
     let recovered = match DB::open_cf_descriptors_read_only(
         &resources.options,
         database,
-        resources.families(),
+        resources.column_family_descriptors(),
         false,
     ) {
         Ok(db) => db.latest_sequence_number(),
         // What it recovers can't be told. The data will only be read.
         Err(error)
-            if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() =>
+            if error.kind() == ErrorKind::Corruption
+                && data_file_in_error(error.as_ref()).is_some() =>
         {
             return Ok(files.into_iter().map(|file| TornTail { file, from: 0 }).collect());
         }
         // RocksDB notes which log files it needs, and how long they are.
         Err(error) if error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL") => {
-            return refusal(error.as_ref());
+            return missing_writes_error(error.as_ref());
         }
         Err(error) => return Err(open_error(error)),
     };
     let unreadable =
         |error: io::Error| file_error(format_args!("the log in {}", database.display()), &error);
-    let found = look(database, directory.identity(), recovered).map_err(unreadable)?;
-    found.missing.map_or(Ok(found.torn), |missing| refusal(&missing))
+    let found = inspect_logs(database, directory.identity(), recovered).map_err(unreadable)?;
+    found.missing.map_or(Ok(found.torn), |missing| missing_writes_error(&missing))
 }
 
 /// Opens and closes a database without a look at its notes of log files: after that it needs none of them.
-fn forget_missing_logs(database: &Path, resources: &Resources) -> Result<(), OpenError> {
+fn untrack_missing_logs(database: &Path, resources: &SharedResources) -> Result<(), OpenError> {
     let mut options = resources.options.clone();
     options.set_track_and_verify_wals_in_manifest(false);
-    match DB::open_cf_descriptors(&options, database, resources.families()) {
+    match DB::open_cf_descriptors(&options, database, resources.column_family_descriptors()) {
         // The opening that follows knows what to do with a damaged table.
-        Err(error) if table_in(error.as_ref()).is_none() => Err(open_error(error)),
+        Err(error) if data_file_in_error(error.as_ref()).is_none() => Err(open_error(error)),
         _ => Ok(()),
     }
 }
 
 /// Where parts of the log are kept that are not replayed.
-fn kept_logs(directory: &DataDirectory, database: &Path) -> PathBuf {
-    directory.damaged().join(database.file_name().unwrap_or_default())
+fn log_quarantine_dir(directory: &DataDirectory, database: &Path) -> PathBuf {
+    directory.quarantine_dir().join(database.file_name().unwrap_or_default())
 }
 
 /// Copies the end of a log file.
-fn keep(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
+fn quarantine_tail(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
     create_private_dir(to)?;
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     // One of this name is from a start that was cut short, and has the same contents or fewer.
-    let kept = to.join(format!("{name}-from-{from}"));
-    let (mut source, mut copy) = (File::open(file)?, File::create(&kept)?);
+    let quarantined = to.join(format!("{name}-from-{from}"));
+    let (mut source, mut copy) = (File::open(file)?, File::create(&quarantined)?);
     source.seek(SeekFrom::Start(from))?;
     io::copy(&mut source, &mut copy)?;
     copy.sync_all()?;
     for dir in to.ancestors().take(3) {
         File::open(dir)?.sync_all()?;
     }
-    Ok(kept)
+    Ok(quarantined)
 }
 
 /// Whether a database has format 1.
-pub(crate) fn is_stored(db: &DB) -> Result<bool, EngineError> {
+pub(crate) fn is_format_1(db: &DB) -> Result<bool, EngineError> {
     Ok(db
-        .get_cf(family(db, META)?, POSITION)
+        .get_cf(column_family(db, META)?, POSITION_KEY)
         .map_err(read_error)?
-        .is_some_and(|position| Tip::is_of_format_1(&position)))
+        .is_some_and(|position| Tip::is_format_1(&position)))
 }
 
 /// Brings a database to format 2. One that has it already is left as it is, and so is one with a damaged table: its data are only read.
@@ -235,16 +242,18 @@ pub(crate) fn convert(
     db: &DB,
     path: &Path,
     directory: &DataDirectory,
-    resources: &Resources,
-    damage: &Damage,
+    resources: &SharedResources,
+    corruption: &CorruptionState,
 ) -> Result<(), OpenError> {
     // A position that can't be read is an error of whoever needs it next.
-    if damage.found().is_some() || !is_stored(db).unwrap_or_default() {
+    if corruption.description().is_some() || !is_format_1(db).unwrap_or_default() {
         return Ok(());
     }
-    match (Migration { db, resources, damage }).run(kept_logs(directory, path).exists()) {
-        Err(EngineError::Damaged(_)) if damage.found().is_some() => Ok(()),
-        converted => converted.map_err(start_error),
+    match (Migration { db, resources, corruption })
+        .run(log_quarantine_dir(directory, path).exists())
+    {
+        Err(EngineError::Corrupt(_)) if corruption.description().is_some() => Ok(()),
+        converted => converted.map_err(startup_error),
     }
 }
 
@@ -252,36 +261,39 @@ type KeyAndValue = (Box<[u8]>, Box<[u8]>);
 
 struct Migration<'a> {
     db: &'a DB,
-    resources: &'a Resources,
-    damage: &'a Damage,
+    resources: &'a SharedResources,
+    corruption: &'a CorruptionState,
 }
 
 impl Migration<'_> {
-    fn run(&self, is_cut: bool) -> Result<(), EngineError> {
+    fn run(&self, has_lost_writes: bool) -> Result<(), EngineError> {
         let mut tip = decode_tip(
-            self.db.get_cf(family(self.db, META)?, POSITION).map_err(read_error)?.as_deref(),
+            self.db
+                .get_cf(column_family(self.db, META)?, POSITION_KEY)
+                .map_err(read_error)?
+                .as_deref(),
         )?;
         tracing::info!(
             last_revision = tip.position.revision.0,
             "the data have format 1 and are converted to format {DATA_FORMAT}; the only way back is a backup from before"
         );
-        self.index_by_expiry()?;
+        self.migrate_expiry_index()?;
         tip.request_bytes = self.requests()?;
-        if is_cut {
+        if has_lost_writes {
             // The revisions of writes that are missing must not be given again.
             tip.position.revision.0 =
                 tip.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
         }
         let mut write = WriteBatch::default();
-        write.put_cf(family(self.db, META)?, POSITION, tip.encode());
+        write.put_cf(column_family(self.db, META)?, POSITION_KEY, tip.encode());
         self.put(&mut write)?;
         // All families together: the position is in tables only if all that was written before it is.
         flush(self.db, true)
     }
 
     /// Writes for each entry that expires where its value lies.
-    fn index_by_expiry(&self) -> Result<(), EngineError> {
-        let expiry = family(self.db, EXPIRY)?;
+    fn migrate_expiry_index(&self) -> Result<(), EngineError> {
+        let expiry = column_family(self.db, EXPIRY)?;
         if self.records(EXPIRY, IteratorMode::Start)?.next().is_none() {
             return Ok(());
         }
@@ -289,10 +301,10 @@ impl Migration<'_> {
         // In the order of the entries: a look-up for each record of the index would read them from all over the disk.
         for entry in self.records(ENTRIES, IteratorMode::Start)? {
             let (key, stored) = entry?;
-            let header = Record::decode(&stored)?.header;
+            let header = EntryRecord::decode(&stored)?.header;
             if let Some(at) = header.expires_at {
                 let key = Key::from_bytes(&key)
-                    .map_err(|error| EngineError::Damaged(error.to_string()))?;
+                    .map_err(|error| EngineError::Corrupt(error.to_string()))?;
                 write.put_cf(
                     expiry,
                     expiry_key(&key, header.revision, at),
@@ -306,21 +318,23 @@ impl Migration<'_> {
 
     /// Writes for each idempotency record in the queue how many bytes it takes. Gives their sum.
     fn requests(&self) -> Result<u64, EngineError> {
-        let requests = family(self.db, REQUESTS)?;
+        let requests = column_family(self.db, REQUESTS)?;
         let (mut write, mut bytes) = (WriteBatch::default(), 0);
-        for queued in self.records(REQUESTS, IteratorMode::From(&[QUEUE], Direction::Forward))? {
+        for queued in
+            self.records(REQUESTS, IteratorMode::From(&[QUEUE_PREFIX], Direction::Forward))?
+        {
             let (queued, _) = queued?;
-            let damaged = || EngineError::Damaged("the queue of idempotency records".into());
-            let (stamp, key) = queued.get(1..).and_then(parse_queue_key).ok_or_else(damaged)?;
+            let corrupt = || EngineError::Corrupt("the queue of idempotency records".into());
+            let (stamp, key) = queued.get(1..).and_then(parse_queue_key).ok_or_else(corrupt)?;
             match self
                 .db
                 .get_cf(requests, record_key(key))
                 .map_err(|error| self.read_error(error))?
             {
                 Some(stored) if IdempotencyRecord::decode(&stored)?.stamp == stamp => {
-                    let taken = request_bytes(key, stored.len());
-                    bytes += u64::from(taken);
-                    write.put_cf(requests, &queued, taken.to_le_bytes());
+                    let size = request_bytes(key, stored.len());
+                    bytes += u64::from(size);
+                    write.put_cf(requests, &queued, size.to_le_bytes());
                 }
                 // The key was used again after its record had ended, and is queued a second time for the later one.
                 _ => write.delete_cf(requests, &queued),
@@ -339,14 +353,14 @@ impl Migration<'_> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         options.set_readahead_size(2 << 20);
-        let records = self.db.iterator_cf_opt(family(self.db, name)?, options, from);
+        let records = self.db.iterator_cf_opt(column_family(self.db, name)?, options, from);
         Ok(records.map(|record| record.map_err(|error| self.read_error(error))))
     }
 
     /// Notes a damaged table: the data are served without a migration then, and only read.
     fn read_error(&self, error: rocksdb::Error) -> EngineError {
         if error.kind() == ErrorKind::Corruption {
-            self.damage.note(&error);
+            self.corruption.record(&error);
         }
         read_error(error)
     }
@@ -356,7 +370,7 @@ impl Migration<'_> {
     }
 
     fn put(&self, write: &mut WriteBatch) -> Result<(), EngineError> {
-        backpressure::wait_for_room(&self.resources.write_buffers, self.db);
-        self.db.write_opt(std::mem::take(write), &unlogged()).map_err(write_error)
+        backpressure::wait_for_capacity(&self.resources.write_buffers, self.db);
+        self.db.write_opt(std::mem::take(write), &without_wal()).map_err(write_error)
     }
 }

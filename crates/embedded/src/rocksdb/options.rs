@@ -12,7 +12,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::families::{ENTRIES, FAMILIES, VALUES};
+use super::column_families::{COLUMN_FAMILIES, ENTRIES, VALUES};
 use crate::disk::file_system::keeps_preallocated;
 
 /// Each start makes a manifest. On a nearly full disk the default of 4 MiB takes all that is left, and the next file fails.
@@ -24,7 +24,7 @@ const BLOB_FILES_COLLECTED: f64 = 0.75;
 /// Once more than this share of them is garbage, they are compacted for that alone.
 const BLOB_GARBAGE_MAX: f64 = 0.3;
 /// Never reached.
-const LEVEL_0_TABLES_MAX: i32 = 1 << 20;
+const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
 /// Compaction and flushes together write no faster than this: a burst of them must not starve the log's syncs.
 const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 128 << 20;
 
@@ -33,40 +33,40 @@ const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 128 << 20;
 const INSERT_HINT: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.1";
 
 /// What all generations of one engine share, so that swapping one for another does not double the memory.
-pub(crate) struct Resources {
+pub(crate) struct SharedResources {
     pub(crate) cache: Cache,
     plan: MemoryPlan,
     pub(crate) write_buffers: WriteBufferManager,
     /// The database-wide options; also the handle by which statistics are read.
     pub(crate) options: Options,
     /// What the options of all column families begin with.
-    family: Options,
+    column_family_options: Options,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct TableFiles {
+pub(crate) struct SstFileOptions {
     /// Written around the page cache (`O_DIRECT`).
-    are_direct: bool,
+    use_direct_io: bool,
     /// What was preallocated and not written is never given back.
     keep_preallocated: bool,
 }
 
-impl TableFiles {
-    pub(super) fn of(root: &Path) -> Self {
-        let are_direct =
+impl SstFileOptions {
+    pub(super) fn detect(root: &Path) -> Self {
+        let use_direct_io =
             rustix::fs::open(root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty())
                 .is_ok();
-        if !are_direct {
+        if !use_direct_io {
             tracing::warn!(
                 "the file system takes no direct writes (O_DIRECT): writes wait longer while tables are compacted"
             );
         }
-        Self { are_direct, keep_preallocated: keeps_preallocated(root) }
+        Self { use_direct_io, keep_preallocated: keeps_preallocated(root) }
     }
 }
 
-impl Resources {
-    pub(crate) fn new(plan: MemoryPlan, files: TableFiles) -> Result<Self, rocksdb::Error> {
+impl SharedResources {
+    pub(crate) fn new(plan: MemoryPlan, files: SstFileOptions) -> Result<Self, rocksdb::Error> {
         let mut env = Env::new()?;
         // Compaction takes the processor's idle time: requests come first. Flushes keep their priority, since
         // writes wait for them once the buffers are full.
@@ -78,7 +78,7 @@ impl Resources {
             false,
             cache.clone(),
         );
-        let family = Options::default().get_options_from_string(INSERT_HINT)?;
+        let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
         if files.keep_preallocated {
             // First of all: what these options hold would not live as long as the new ones.
@@ -103,7 +103,7 @@ impl Resources {
         options.set_bytes_per_sync(1 << 20);
         // Written through the page cache, what a compaction writes is copied and then written back at full priority, and a sync of
         // the log waits for it.
-        options.set_use_direct_io_for_flush_and_compaction(files.are_direct);
+        options.set_use_direct_io_for_flush_and_compaction(files.use_direct_io);
         // Tables are written in pieces of this size, and a sync of the log waits for the piece that is under way.
         options.set_writable_file_max_buffer_size(256 << 10);
         // Each table that is merged has a buffer of this size, and there may be dozens.
@@ -114,7 +114,7 @@ impl Resources {
         options.set_max_log_file_size(1 << 20);
         options.enable_statistics();
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-        Ok(Self { cache, plan, write_buffers, options, family })
+        Ok(Self { cache, plan, write_buffers, options, column_family_options })
     }
 
     /// Options by which a table that can't be opened is an error of the reads that need it, and of no others.
@@ -124,11 +124,14 @@ impl Resources {
         options
     }
 
-    pub(crate) fn families(&self) -> Vec<ColumnFamilyDescriptor> {
-        FAMILIES.iter().map(|name| ColumnFamilyDescriptor::new(*name, self.family(name))).collect()
+    pub(crate) fn column_family_descriptors(&self) -> Vec<ColumnFamilyDescriptor> {
+        COLUMN_FAMILIES
+            .iter()
+            .map(|name| ColumnFamilyDescriptor::new(*name, self.column_family_options(name)))
+            .collect()
     }
 
-    fn family(&self, name: &str) -> Options {
+    fn column_family_options(&self, name: &str) -> Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.cache);
         // Filters and indexes are charged to the cache too: there is one budget.
@@ -143,7 +146,7 @@ impl Resources {
         table.set_optimize_filters_for_memory(true);
         table.set_format_version(6);
         table.set_block_size(4 << 10);
-        let mut options = self.family.clone();
+        let mut options = self.column_family_options.clone();
         options.set_block_based_table_factory(&table);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
@@ -158,8 +161,8 @@ impl Resources {
         options.set_max_write_buffer_number(6);
         // With few threads for compaction, tables wait at level 0 for a while. `backpressure.rs` holds writers back for that: RocksDB has no
         // limit for how long, and lets flushes wait too.
-        options.set_level_zero_slowdown_writes_trigger(LEVEL_0_TABLES_MAX);
-        options.set_level_zero_stop_writes_trigger(LEVEL_0_TABLES_MAX);
+        options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
+        options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
         // Tables with many deletes are compacted soon: pages, and the search for what has expired, must pass over them.
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
         if name == VALUES {
@@ -180,7 +183,7 @@ impl Resources {
 }
 
 /// For writes to a database without a log of RocksDB's own.
-pub(crate) fn unlogged() -> WriteOptions {
+pub(crate) fn without_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     options

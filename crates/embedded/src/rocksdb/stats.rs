@@ -2,18 +2,18 @@
 
 use rocksdb::{DB, statistics::Ticker};
 
-use super::{families::property_sum, options::Resources};
+use super::{column_families::property_sum, options::SharedResources};
 use crate::engine::EngineStats;
 
 /// A gauge that RocksDB keeps per column family, and its name here.
-const SUMMED: [(&str, &str); 4] = [
+const SUMMED_PROPERTIES: [(&str, &str); 4] = [
     ("engine_memtable_bytes", "rocksdb.cur-size-all-mem-tables"),
     ("engine_table_files_bytes", "rocksdb.total-sst-files-size"),
     ("engine_pending_compaction_bytes", "rocksdb.estimate-pending-compaction-bytes"),
     ("engine_table_readers_bytes", "rocksdb.estimate-table-readers-mem"),
 ];
 
-const COUNTED: [(&str, Ticker); 4] = [
+const TICKERS: [(&str, Ticker); 4] = [
     ("engine_last_level_read_bytes_total", Ticker::LastLevelReadBytes),
     ("engine_compaction_read_bytes_total", Ticker::CompactReadBytes),
     ("engine_compaction_bytes_total", Ticker::CompactWriteBytes),
@@ -24,26 +24,29 @@ const COUNTED: [(&str, Ticker); 4] = [
     clippy::cast_precision_loss,
     reason = "gauges are floating point; bytes below 2^53 are exact"
 )]
-pub(super) fn collect(db: &DB, resources: &Resources, held_back_us: u64) -> EngineStats {
-    let mut stats: EngineStats =
-        SUMMED.iter().map(|(name, property)| (*name, property_sum(db, property) as f64)).collect();
+pub(super) fn collect(db: &DB, resources: &SharedResources, throttled_us: u64) -> EngineStats {
+    let mut stats: EngineStats = SUMMED_PROPERTIES
+        .iter()
+        .map(|(name, property)| (*name, property_sum(db, property) as f64))
+        .collect();
     stats.extend(
-        COUNTED
+        TICKERS
             .iter()
             .map(|(name, ticker)| (*name, resources.options.get_ticker_count(*ticker) as f64)),
     );
-    let whole = |property: &str| db.property_int_value(property).ok().flatten().unwrap_or(0) as f64;
-    let stalled_us = resources.options.get_ticker_count(Ticker::StallMicros) + held_back_us;
+    let db_property =
+        |property: &str| db.property_int_value(property).ok().flatten().unwrap_or(0) as f64;
+    let stalled_us = resources.options.get_ticker_count(Ticker::StallMicros) + throttled_us;
     stats.extend([
         ("engine_stall_seconds_total", (stalled_us / 1_000_000) as f64),
         ("engine_stall_microseconds_total", stalled_us as f64),
         ("engine_block_cache_bytes", resources.cache.get_usage() as f64),
         ("engine_block_cache_pinned_bytes", resources.cache.get_pinned_usage() as f64),
-        ("engine_running_compactions", whole("rocksdb.num-running-compactions")),
-        ("engine_running_flushes", whole("rocksdb.num-running-flushes")),
-        ("engine_write_stopped", whole("rocksdb.is-write-stopped")),
-        ("engine_delayed_write_bytes_per_second", whole("rocksdb.actual-delayed-write-rate")),
-        ("engine_background_errors", whole("rocksdb.background-errors")),
+        ("engine_running_compactions", db_property("rocksdb.num-running-compactions")),
+        ("engine_running_flushes", db_property("rocksdb.num-running-flushes")),
+        ("engine_write_stopped", db_property("rocksdb.is-write-stopped")),
+        ("engine_delayed_write_bytes_per_second", db_property("rocksdb.actual-delayed-write-rate")),
+        ("engine_background_errors", db_property("rocksdb.background-errors")),
     ]);
     stats
 }
@@ -53,9 +56,9 @@ pub(super) fn collect(db: &DB, resources: &Resources, held_back_us: u64) -> Engi
 pub(crate) fn deletes_skipped_by(read: impl FnOnce()) -> u64 {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
     set_perf_stats(PerfStatsLevel::EnableCount);
-    let mut counted = PerfContext::default();
-    counted.reset();
+    let mut perf = PerfContext::default();
+    perf.reset();
     read();
     set_perf_stats(PerfStatsLevel::Disable);
-    counted.metric(PerfMetric::InternalDeleteSkippedCount)
+    perf.metric(PerfMetric::InternalDeleteSkippedCount)
 }

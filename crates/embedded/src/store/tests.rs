@@ -6,41 +6,42 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::*;
 use crate::{
-    commit::progress::Stalls,
+    commit::progress::StallDetector,
     limits::WRITE_STALL_SECONDS,
-    slow_disk::{SlowDisk, has_begun},
+    slow_disk::{SlowDisk, wait_for_group_start},
 };
 
 /// A store whose disk stands still.
 struct StalledStore {
-    store: Arc<Embedded<SlowDisk>>,
+    store: Arc<EmbeddedStore<SlowDisk>>,
     disk: Arc<Mutex<()>>,
-    begun: Arc<Semaphore>,
+    started: Arc<Semaphore>,
 }
 
 impl StalledStore {
     fn new() -> Self {
         let engine = SlowDisk::default();
-        let (disk, begun) = (engine.disk(), engine.begun());
+        let (disk, started) = (engine.disk(), engine.started());
         let clock = Arc::new(ManualClock::at(Timestamp::from_micros(1_795_000_000_000_000)));
-        Self { store: Embedded::start(engine, clock, None).expect("threads"), disk, begun }
+        Self { store: EmbeddedStore::start(engine, clock, None).expect("threads"), disk, started }
     }
 
     /// Begins a write, and returns once the engine has it.
-    async fn begin(
+    async fn start_write(
         &self,
         batch: &Arc<WriteBatch>,
     ) -> tokio::task::JoinHandle<Result<Outcome, StoreError>> {
         let (store, batch) = (Arc::clone(&self.store), Arc::clone(batch));
         let write = tokio::spawn(async move { store.write(batch).await });
-        has_begun(&self.begun).await;
+        wait_for_group_start(&self.started).await;
         write
     }
 
     /// What the watchdog does in the time after which a write should have ended.
-    fn watch(&self) {
-        let mut stalls = Stalls::default();
-        (0..=WRITE_STALL_SECONDS).for_each(|_| stalls.look(self.store.writer.committer.progress()));
+    fn run_watchdog(&self) {
+        let mut detector = StallDetector::default();
+        (0..=WRITE_STALL_SECONDS)
+            .for_each(|_| detector.check(self.store.writer.committer.progress()));
     }
 }
 
@@ -55,20 +56,21 @@ fn put() -> Arc<WriteBatch> {
 
 /// All writes hung for ever, and the node said that it was ready.
 #[tokio::test]
-async fn a_write_that_does_not_end_is_told_and_the_store_heals_with_it() {
-    let bed = StalledStore::new();
-    let disk = bed.disk.lock().await;
-    let stuck = bed.begin(&put()).await;
-    assert_eq!(bed.store.status().state, StoreState::Ready, "it has just begun");
-    bed.watch();
-    let status = bed.store.status();
+async fn stalled_write_is_reported_and_store_recovers_when_it_finishes() {
+    let harness = StalledStore::new();
+    let disk = harness.disk.lock().await;
+    let stuck = harness.start_write(&put()).await;
+    assert_eq!(harness.store.status().state, StoreState::Ready, "it has just begun");
+    harness.run_watchdog();
+    let status = harness.store.status();
     assert_eq!(status.state, StoreState::Stalled);
     assert!(status.problem.is_some_and(|problem| problem.contains("disk")), "it says what to do");
-    let refused = bed.store.write(put()).await.expect_err("others would wait as well");
-    assert!(refused.is_not_applied() && refused.is_retryable(), "{refused}");
-    bed.store.probe().await.expect("reads go on");
+    let rejected = harness.store.write(put()).await.expect_err("others would wait as well");
+    assert!(rejected.is_not_applied() && rejected.is_retryable(), "{rejected}");
+    harness.store.probe().await.expect("reads go on");
     assert!(
-        bed.store
+        harness
+            .store
             .read(&key(), Projection::Full, Consistency::Linearizable)
             .await
             .expect("reads go on")
@@ -81,37 +83,37 @@ async fn a_write_that_does_not_end_is_told_and_the_store_heals_with_it() {
         .expect("no panic")
         .expect("it was applied");
     // The answer is there a moment before the committer has put it behind itself.
-    let heals = async {
-        while bed.store.status().state != StoreState::Ready {
+    let recovery = async {
+        while harness.store.status().state != StoreState::Ready {
             kvstore_testkit::pause().await;
         }
     };
-    timeout(Duration::from_secs(60), heals).await.expect("it heals");
-    bed.store.write(put()).await.expect("writes are taken again");
+    timeout(Duration::from_secs(60), recovery).await.expect("it heals");
+    harness.store.write(put()).await.expect("writes are taken again");
 }
 
 #[tokio::test]
-async fn a_write_that_does_not_end_does_not_keep_a_stop_from_ending() {
-    let bed = StalledStore::new();
-    let disk = bed.disk.lock().await;
-    let stuck = bed.begin(&put()).await;
-    bed.watch();
+async fn stalled_write_does_not_block_shutdown() {
+    let harness = StalledStore::new();
+    let disk = harness.disk.lock().await;
+    let stuck = harness.start_write(&put()).await;
+    harness.run_watchdog();
     let stopped =
-        timeout(Duration::from_secs(60), bed.store.shutdown()).await.expect("the stop ends");
+        timeout(Duration::from_secs(60), harness.store.shutdown()).await.expect("the stop ends");
     assert!(matches!(stopped, Err(StoreError::Unknown(_))), "{stopped:?}");
     stuck.abort();
-    drop(bed.store);
+    drop(harness.store);
     drop(disk);
 }
 
 /// While a disk stood still, writes that had been given up stayed queued with their bodies.
 #[tokio::test]
-async fn a_write_that_is_given_up_is_freed_while_the_disk_stands_still() {
-    let bed = StalledStore::new();
-    let disk = bed.disk.lock().await;
-    let stuck = bed.begin(&put()).await;
+async fn canceled_write_is_freed_during_a_disk_stall() {
+    let harness = StalledStore::new();
+    let disk = harness.disk.lock().await;
+    let stuck = harness.start_write(&put()).await;
     let batch = put();
-    let mut waiting = Box::pin(bed.store.write(Arc::clone(&batch)));
+    let mut waiting = Box::pin(harness.store.write(Arc::clone(&batch)));
     assert!(futures_util::poll!(&mut waiting).is_pending());
     assert!(Arc::strong_count(&batch) > 1, "it is queued");
     drop(waiting);

@@ -53,7 +53,7 @@ impl KeyState {
     }
 
     /// Whether it is to leave the cache once the engine has it.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
     }
 }
@@ -61,17 +61,17 @@ impl KeyState {
 pub(crate) enum Lookup {
     Hit(Arc<KeyState>),
     /// With the right to fill in what the tables have.
-    Miss(Ticket),
+    Miss(FillTicket),
 }
 
 #[derive(Debug, Clone)]
 struct ByteWeighter;
 
 impl Weighter<Key, Arc<KeyState>> for ByteWeighter {
-    fn weight(&self, key: &Key, known: &Arc<KeyState>) -> u64 {
+    fn weight(&self, key: &Key, state: &Arc<KeyState>) -> u64 {
         // Large values leave again at once. They must not drive out all others before.
         let value =
-            known.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
+            state.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
         (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
@@ -83,21 +83,21 @@ struct PinPolicy(Arc<AtomicU64>);
 impl Lifecycle<Key, Arc<KeyState>> for PinPolicy {
     type RequestState = ();
 
-    fn is_pinned(&self, _: &Key, known: &Arc<KeyState>) -> bool {
-        known.record > self.0.load(Ordering::Acquire)
+    fn is_pinned(&self, _: &Key, state: &Arc<KeyState>) -> bool {
+        state.record > self.0.load(Ordering::Acquire)
     }
 }
 
 pub(crate) struct EntryCache {
     entries: Cache<Key, Arc<KeyState>, ByteWeighter, RandomState, PinPolicy>,
-    gate: Gate<Mutex<u64>>,
+    gate: FillGate<Mutex<u64>>,
     hasher: RandomState,
     /// Held by a write until all that it changed can be seen.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// The last record whose changes can be seen.
-    shown: AtomicU64,
+    visible: AtomicU64,
     /// The last record whose write has begun.
-    begun: AtomicU64,
+    started: AtomicU64,
     hits: metrics::Counter,
     misses: metrics::Counter,
 }
@@ -108,8 +108,8 @@ impl EntryCache {
         // An entry of a hundred bytes is what the estimate is for; it only sizes the first tables.
         let items = usize::try_from(capacity_bytes / 1_024).unwrap_or(1);
         Self {
-            shown: AtomicU64::new(written.load(Ordering::Acquire)),
-            begun: AtomicU64::new(written.load(Ordering::Acquire)),
+            visible: AtomicU64::new(written.load(Ordering::Acquire)),
+            started: AtomicU64::new(written.load(Ordering::Acquire)),
             entries: Cache::with(
                 items,
                 capacity_bytes,
@@ -117,9 +117,9 @@ impl EntryCache {
                 RandomState::default(),
                 PinPolicy(written),
             ),
-            gate: Gate::new(STRIPES),
+            gate: FillGate::new(STRIPES),
             hasher: RandomState::default(),
-            writing: Mutex::new(()),
+            write_lock: Mutex::new(()),
             hits: metrics::counter!("kvstore_entry_cache_hits_total"),
             misses: metrics::counter!("kvstore_entry_cache_misses_total"),
         }
@@ -133,12 +133,12 @@ impl EntryCache {
         let mut ticket = None;
         loop {
             match self.entries.get(key) {
-                Some(known) if known.record <= self.shown.load(Ordering::Acquire) => {
+                Some(state) if state.record <= self.visible.load(Ordering::Acquire) => {
                     self.hits.increment(1);
-                    return Ok(Lookup::Hit(known));
+                    return Ok(Lookup::Hit(state));
                 }
                 // Others that were changed with it may not be here yet.
-                Some(_) if tier == ReadTier::Disk => drop(self.writing.lock()),
+                Some(_) if tier == ReadTier::Disk => drop(self.write_lock.lock()),
                 Some(_) => return Err(EngineError::WouldBlock),
                 None if tier == ReadTier::Cache => {
                     // Not counted elsewhere, since one read may ask at several tiers.
@@ -156,12 +156,12 @@ impl EntryCache {
 
     /// Looks keys up, as far as the first one that is not known, or has a value of more than `value_bytes_max`.
     pub(crate) fn find_all(&self, keys: &[&str], value_bytes_max: usize) -> Vec<Arc<KeyState>> {
-        let is_small = |known: &KeyState| {
-            known.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max)
+        let is_small = |state: &KeyState| {
+            state.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max)
         };
         let find = |key: &&str| {
-            self.entries.get(*key).filter(|known| {
-                known.record <= self.shown.load(Ordering::Acquire) && is_small(known)
+            self.entries.get(*key).filter(|state| {
+                state.record <= self.visible.load(Ordering::Acquire) && is_small(state)
             })
         };
         let mut found = Vec::with_capacity(keys.len());
@@ -172,35 +172,35 @@ impl EntryCache {
 
     /// The header alone, without counting as a use. It may be of a write that is under way.
     pub(crate) fn peek_header(&self, key: &Key) -> Option<Option<Header>> {
-        self.entries.peek(key).map(|known| known.entry.as_ref().map(|cached| cached.header))
+        self.entries.peek(key).map(|state| state.entry.as_ref().map(|cached| cached.header))
     }
 
     /// Puts in what was read, unless the key may have been written since the ticket.
-    pub(crate) fn fill(&self, ticket: &Ticket, key: &Key, header: Header, value: &Value) {
+    pub(crate) fn fill(&self, ticket: &FillTicket, key: &Key, header: Header, value: &Value) {
         if value.len() <= VALUE_BYTES_MAX {
-            let known =
+            let state =
                 KeyState { record: 0, entry: Some(CachedEntry { header, value: value.clone() }) };
-            self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(known)));
+            self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(state)));
         }
     }
 
     /// Begins to put in what a record changed. All of it can be seen once the write is dropped.
     pub(crate) fn begin_write(&self, record: u64) -> CacheWrite<'_> {
-        let turn = self.writing.lock();
-        self.begun.store(record, Ordering::SeqCst);
-        CacheWrite { cache: self, record, _turn: turn }
+        let guard = self.write_lock.lock();
+        self.started.store(record, Ordering::SeqCst);
+        CacheWrite { cache: self, record, _guard: guard }
     }
 
     /// A sequence lock: gives the result of a read only where no write was under way at any time of it.
     pub(crate) fn between_writes<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
-        let shown = self.shown.load(Ordering::Acquire);
-        let is_quiet = || self.begun.load(Ordering::SeqCst) == shown;
-        is_quiet().then(read).filter(|_| is_quiet())
+        let visible = self.visible.load(Ordering::Acquire);
+        let is_idle = || self.started.load(Ordering::SeqCst) == visible;
+        is_idle().then(read).filter(|_| is_idle())
     }
 
     /// Lets go of what the engine has now and is not worth its room.
-    pub(crate) fn release(&self, key: &Key, passing: &Arc<KeyState>) {
-        drop(self.entries.remove_if(key, |known| Arc::ptr_eq(known, passing)));
+    pub(crate) fn release(&self, key: &Key, transient: &Arc<KeyState>) {
+        drop(self.entries.remove_if(key, |state| Arc::ptr_eq(state, transient)));
     }
 
     /// Bytes that the entries take, about.
@@ -220,7 +220,7 @@ impl EntryCache {
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
-    _turn: MutexGuard<'a, ()>,
+    _guard: MutexGuard<'a, ()>,
 }
 
 impl CacheWrite<'_> {
@@ -233,62 +233,62 @@ impl CacheWrite<'_> {
                 value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()),
             }
         });
-        let known = Arc::new(KeyState { record: self.record, entry });
+        let state = Arc::new(KeyState { record: self.record, entry });
         self.cache.gate.write(self.cache.stripe(key), || {
-            self.cache.entries.insert(key.clone(), Arc::clone(&known))
+            self.cache.entries.insert(key.clone(), Arc::clone(&state))
         });
-        known
+        state
     }
 }
 
 impl Drop for CacheWrite<'_> {
     fn drop(&mut self) {
-        self.cache.shown.store(self.record, Ordering::Release);
+        self.cache.visible.store(self.record, Ordering::Release);
     }
 }
 
 /// A mutual exclusion over a stripe's count of writes, so that a model checker's can stand in for the real one.
-trait Lock {
+trait StripeLock {
     fn new() -> Self;
-    fn with<R>(&self, act: impl FnOnce(&mut u64) -> R) -> R;
+    fn with<R>(&self, action: impl FnOnce(&mut u64) -> R) -> R;
 }
 
-impl Lock for Mutex<u64> {
+impl StripeLock for Mutex<u64> {
     fn new() -> Self {
         Self::new(0)
     }
 
-    fn with<R>(&self, act: impl FnOnce(&mut u64) -> R) -> R {
-        act(&mut self.lock())
+    fn with<R>(&self, action: impl FnOnce(&mut u64) -> R) -> R {
+        action(&mut self.lock())
     }
 }
 
 /// The right to fill, as of a moment.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct FillTicket {
     stripe: usize,
     writes: u64,
 }
 
 /// Decides which fills may go in. The cache's own changes run inside its locks.
-struct Gate<L> {
+struct FillGate<L> {
     stripes: Box<[L]>,
 }
 
-impl<L: Lock> Gate<L> {
+impl<L: StripeLock> FillGate<L> {
     fn new(stripes: usize) -> Self {
         Self { stripes: (0..stripes).map(|_| L::new()).collect() }
     }
 
-    fn with<R: Default>(&self, stripe: usize, act: impl FnOnce(&mut u64) -> R) -> R {
-        self.stripes.get(stripe).map(|lock| lock.with(act)).unwrap_or_default()
+    fn with<R: Default>(&self, stripe: usize, action: impl FnOnce(&mut u64) -> R) -> R {
+        self.stripes.get(stripe).map(|lock| lock.with(action)).unwrap_or_default()
     }
 
-    fn ticket(&self, stripe: usize) -> Ticket {
-        Ticket { stripe, writes: self.with(stripe, |writes| *writes) }
+    fn ticket(&self, stripe: usize) -> FillTicket {
+        FillTicket { stripe, writes: self.with(stripe, |writes| *writes) }
     }
 
-    fn fill(&self, ticket: &Ticket, insert: impl FnOnce()) {
+    fn fill(&self, ticket: &FillTicket, insert: impl FnOnce()) {
         self.with(ticket.stripe, |writes| {
             if *writes == ticket.writes {
                 insert();

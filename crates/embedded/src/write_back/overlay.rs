@@ -7,13 +7,13 @@ use kvstore_types::{
 use super::{entry_cache::KeyState, write_set::Overlay};
 
 /// The entry of a key that was changed, unless it is absent or has expired.
-pub(crate) fn live(
+pub(crate) fn live_entry(
     key: &Key,
-    known: &KeyState,
+    state: &KeyState,
     projection: Projection,
     now: Timestamp,
 ) -> Option<Entry> {
-    let cached = known.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
+    let cached = state.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
     let value = (projection == Projection::Full).then(|| cached.value.bytes.clone());
     Some(Entry {
         key: key.clone(),
@@ -24,24 +24,31 @@ pub(crate) fn live(
 }
 
 /// Puts into a page what its keys have now.
-pub(crate) fn complete(page: &mut Page, latest: &Overlay, scan: &RangeQuery, now: Timestamp) {
+pub(crate) fn merge_into_page(
+    page: &mut Page,
+    latest: &Overlay,
+    scan: &RangeQuery,
+    now: Timestamp,
+) {
     let is_before = |one: &Key, other: &Key| if scan.reverse { one > other } else { one < other };
     let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
     // In the order of the scan, so that it ends where the page does.
     let changes: Box<dyn Iterator<Item = _>> =
         if scan.reverse { Box::new(latest.iter().rev()) } else { Box::new(latest.iter()) };
-    for (key, known) in changes {
+    for (key, state) in changes {
         let is_examined = scan.range.contains(key)
             && scan.after.as_ref().is_none_or(|after| is_before(after, key))
             && page.next.as_ref().is_none_or(|next| !is_before(next, key));
         if !is_examined || !scan.selects(key.as_str()) {
             continue;
         }
-        let place = page.entries.partition_point(|entry| is_before(&entry.key, key));
-        let is_there = page.entries.get(place).is_some_and(|entry| entry.key == *key);
-        page.entries
-            .splice(place..place + usize::from(is_there), live(key, known, scan.projection, now));
-        if place >= limit && page.entries.len() > limit {
+        let index = page.entries.partition_point(|entry| is_before(&entry.key, key));
+        let exists = page.entries.get(index).is_some_and(|entry| entry.key == *key);
+        page.entries.splice(
+            index..index + usize::from(exists),
+            live_entry(key, state, scan.projection, now),
+        );
+        if index >= limit && page.entries.len() > limit {
             break;
         }
     }

@@ -2,10 +2,10 @@
 
 use super::{entry_cache::CachedEntry, write_set::WriteSet};
 use crate::{
-    log::commit_record::{RequestChange, Stored, request_bytes},
-    tables::layout::{
-        POSITION, Placement, Record, Table, encode_expiry, expiry_key, meta_key, queue_key,
-        record_key, value_key,
+    log::commit_record::{PreviousEntry, RequestChange, request_bytes},
+    storage_engine::layout::{
+        EntryRecord, POSITION_KEY, Placement, Table, encode_expiry, expiry_key, meta_key,
+        queue_key, record_key, value_key,
     },
 };
 
@@ -16,7 +16,7 @@ impl WriteSet {
         // In key order: an engine then finds the place of a key from that of the one before.
         for (first, last) in self.by_key() {
             let key = &last.key;
-            if let Some(Stored { revision, expires_at, is_out_of_line }) = first.before {
+            if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = first.before {
                 if is_out_of_line {
                     row(Table::Values, &value_key(key, revision), None);
                 }
@@ -24,11 +24,11 @@ impl WriteSet {
                     row(Table::Expiry, &expiry_key(key, revision, at), None);
                 }
             }
-            let Some(CachedEntry { header, value }) = &last.now.entry else {
+            let Some(CachedEntry { header, value }) = &last.state.entry else {
                 row(Table::Entries, key.as_bytes(), None);
                 continue;
             };
-            Record::encode(header, value, &mut encoded);
+            EntryRecord::encode(header, value, &mut encoded);
             row(Table::Entries, key.as_bytes(), Some(&encoded));
             let placement = Placement::of(header.value_len);
             if placement == Placement::OutOfLine {
@@ -44,10 +44,10 @@ impl WriteSet {
         }
         for change in &self.requests {
             match change {
-                RequestChange::Kept { key, record, ended } => {
+                RequestChange::Inserted { key, record, replaced } => {
                     let (key, bytes) = (key.as_str(), record.encode());
-                    if let Some(ended) = ended {
-                        row(Table::Requests, &queue_key(*ended, key), None);
+                    if let Some(replaced) = replaced {
+                        row(Table::Requests, &queue_key(*replaced, key), None);
                     }
                     row(
                         Table::Requests,
@@ -56,7 +56,7 @@ impl WriteSet {
                     );
                     row(Table::Requests, &record_key(key), Some(&bytes));
                 }
-                RequestChange::Forgotten { key, stamp } => {
+                RequestChange::Evicted { key, stamp } => {
                     row(Table::Requests, &queue_key(*stamp, key.as_str()), None);
                     row(Table::Requests, &record_key(key.as_str()), None);
                 }
@@ -66,7 +66,7 @@ impl WriteSet {
             row(Table::Meta, &meta_key(name), Some(value));
         }
         if let Some(tip) = &self.tip {
-            row(Table::Meta, POSITION, Some(&tip.encode()));
+            row(Table::Meta, POSITION_KEY, Some(&tip.encode()));
         }
     }
 }

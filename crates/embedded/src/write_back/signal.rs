@@ -1,35 +1,35 @@
-//! `Signal`: has the thread that writes back begin, and end.
+//! `WriteBackSignal`: has the thread that writes back begin, and end.
 
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 /// How long a record waits for others, at most.
-const EVERY: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Tells the thread that something waits.
 #[derive(Default)]
-pub(crate) struct Signal {
-    state: Mutex<State>,
+pub(crate) struct WriteBackSignal {
+    state: Mutex<SignalState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct SignalState {
     is_due: bool,
     is_urgent: bool,
     is_stopping: bool,
 }
 
-impl Signal {
+impl WriteBackSignal {
     /// Something waits to be written, and perhaps for nothing else.
     pub(crate) fn notify(&self, is_urgent: bool) {
         let mut state = self.state.lock();
-        let is_news = !state.is_due || (is_urgent && !state.is_urgent);
+        let should_wake = !state.is_due || (is_urgent && !state.is_urgent);
         state.is_due = true;
         state.is_urgent |= is_urgent;
         drop(state);
-        if is_news {
+        if should_wake {
             self.changed.notify_one();
         }
     }
@@ -46,7 +46,7 @@ impl Signal {
         self.changed.wait_while_for(
             &mut state,
             |state| !state.is_urgent && !state.is_stopping,
-            EVERY,
+            BATCH_DELAY,
         );
         (state.is_due, state.is_urgent) = (false, false);
         !state.is_stopping

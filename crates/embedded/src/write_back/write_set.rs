@@ -7,8 +7,8 @@ use kvstore_types::{IdempotencyKey, Key};
 
 use super::entry_cache::KeyState;
 use crate::{
-    log::commit_record::{CommitRecord, KeyChange, RequestChange, Stored},
-    tables::layout::Tip,
+    log::commit_record::{CommitRecord, KeyChange, PreviousEntry, RequestChange},
+    storage_engine::layout::Tip,
 };
 
 /// What a change takes beside its key and value, about.
@@ -34,8 +34,8 @@ pub struct WriteSet {
 pub(crate) struct DirtyKey {
     pub(crate) key: Key,
     /// What the tables have of it, if this is its first change.
-    pub(crate) before: Option<Stored>,
-    pub(crate) now: Arc<KeyState>,
+    pub(crate) before: Option<PreviousEntry>,
+    pub(crate) state: Arc<KeyState>,
 }
 
 impl WriteSet {
@@ -49,8 +49,8 @@ impl WriteSet {
     pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: Tip) {
         self.keys.reserve(record.keys.len());
         for change in &record.requests {
-            let (RequestChange::Kept { key, .. } | RequestChange::Forgotten { key, .. }) = change;
-            if let RequestChange::Kept { record, .. } = change {
+            let (RequestChange::Inserted { key, .. } | RequestChange::Evicted { key, .. }) = change;
+            if let RequestChange::Inserted { record, .. } = change {
                 self.bytes += size_of_val(record.items.as_slice()) + record.memo.len();
             }
             self.last_requests.insert(key.clone(), self.requests.len());
@@ -64,11 +64,11 @@ impl WriteSet {
     pub(crate) fn add_key(
         &mut self,
         KeyChange { key, before, .. }: &KeyChange,
-        now: Arc<KeyState>,
+        state: Arc<KeyState>,
     ) {
-        let value = now.entry.as_ref().map_or(0, |cached| cached.value.len());
+        let value = state.entry.as_ref().map_or(0, |cached| cached.value.len());
         self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + value;
-        self.keys.push(DirtyKey { key: key.clone(), before: *before, now });
+        self.keys.push(DirtyKey { key: key.clone(), before: *before, state });
     }
 
     /// The first and the last change of each key, in the order of the keys.
@@ -78,7 +78,7 @@ impl WriteSet {
         let mut changes: Vec<_> = self
             .keys
             .iter()
-            .map(|change| (number_at(change.key.as_bytes(), common), change))
+            .map(|change| (sort_prefix(change.key.as_bytes(), common), change))
             .collect();
         changes.sort_by(|(one_number, one), (other_number, other)| {
             one_number.cmp(other_number).then_with(|| one.key.cmp(&other.key))
@@ -89,16 +89,16 @@ impl WriteSet {
         };
         changes
             .chunk_by(same)
-            .filter_map(|of_key| Some((of_key.first()?.1, of_key.last()?.1)))
+            .filter_map(|key_changes| Some((key_changes.first()?.1, key_changes.last()?.1)))
             .collect()
     }
 
     /// Keys with what need not stay in memory once it is written.
-    pub(crate) fn passing(&self) -> impl Iterator<Item = (&Key, &Arc<KeyState>)> {
+    pub(crate) fn transient(&self) -> impl Iterator<Item = (&Key, &Arc<KeyState>)> {
         self.keys
             .iter()
-            .filter(|change| change.now.is_passing())
-            .map(|change| (&change.key, &change.now))
+            .filter(|change| change.state.is_transient())
+            .map(|change| (&change.key, &change.state))
     }
 
     fn common_prefix_len(&self) -> usize {
@@ -114,8 +114,8 @@ impl WriteSet {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fill {
-    Room,
+pub(crate) enum FillLevel {
+    BelowLimit,
     Full,
     /// As much waits again as is being written.
     Behind,
@@ -124,35 +124,35 @@ pub(crate) enum Fill {
 #[derive(Default)]
 pub(crate) struct DirtyQueue {
     /// What a write that is under way, or failed, has taken.
-    taken: Option<Arc<WriteSet>>,
+    in_flight: Option<Arc<WriteSet>>,
     pub(crate) next: WriteSet,
 }
 
 impl DirtyQueue {
-    pub(crate) fn fill(&self, bytes_max: usize) -> Fill {
-        match &self.taken {
-            _ if self.next.bytes < bytes_max => Fill::Room,
-            None => Fill::Full,
-            Some(_) => Fill::Behind,
+    pub(crate) fn fill_level(&self, bytes_max: usize) -> FillLevel {
+        match &self.in_flight {
+            _ if self.next.bytes < bytes_max => FillLevel::BelowLimit,
+            None => FillLevel::Full,
+            Some(_) => FillLevel::Behind,
         }
     }
 
     /// What is being written, or could not be.
-    pub(crate) fn taken(&mut self) -> Option<Arc<WriteSet>> {
-        self.taken.clone()
+    pub(crate) fn in_flight(&mut self) -> Option<Arc<WriteSet>> {
+        self.in_flight.clone()
     }
 
     /// What is to be written next. It stays here until `written`.
     pub(crate) fn take(&mut self) -> Option<Arc<WriteSet>> {
-        if self.taken.is_none() && self.next.tip.is_some() {
-            self.taken = Some(Arc::new(std::mem::take(&mut self.next)));
+        if self.in_flight.is_none() && self.next.tip.is_some() {
+            self.in_flight = Some(Arc::new(std::mem::take(&mut self.next)));
         }
-        self.taken.clone()
+        self.in_flight.clone()
     }
 
     /// What was taken is in the tables.
-    pub(crate) fn written(&mut self) {
-        self.taken = None;
+    pub(crate) fn mark_written(&mut self) {
+        self.in_flight = None;
     }
 
     /// The present state of the keys that changed.
@@ -161,7 +161,7 @@ impl DirtyQueue {
         overlay.extend(
             self.sets()
                 .flat_map(|set| &set.keys)
-                .map(|change| (change.key.clone(), Arc::clone(&change.now))),
+                .map(|change| (change.key.clone(), Arc::clone(&change.state))),
         );
         overlay
     }
@@ -170,7 +170,7 @@ impl DirtyQueue {
     pub(crate) fn meta(&self, name: &str) -> Option<&[u8]> {
         self.sets()
             .flat_map(|set| &set.meta)
-            .rfind(|(of, _)| of == name)
+            .rfind(|(key, _)| key == name)
             .map(|(_, value)| value.as_slice())
     }
 
@@ -180,14 +180,14 @@ impl DirtyQueue {
 
     /// Oldest first.
     fn sets(&self) -> impl DoubleEndedIterator<Item = &WriteSet> {
-        self.taken.as_deref().into_iter().chain([&self.next])
+        self.in_flight.as_deref().into_iter().chain([&self.next])
     }
 }
 
 /// The eight bytes of a key from a place on, as a number that sorts as they do. Behind the key's end are zeros.
-fn number_at(key: &[u8], place: usize) -> u64 {
+fn sort_prefix(key: &[u8], offset: usize) -> u64 {
     let mut bytes = [0; 8];
-    bytes.iter_mut().zip(key.iter().skip(place)).for_each(|(to, from)| *to = *from);
+    bytes.iter_mut().zip(key.iter().skip(offset)).for_each(|(to, from)| *to = *from);
     u64::from_be_bytes(bytes)
 }
 
@@ -196,11 +196,11 @@ mod tests {
     use kvstore_types::Revision;
 
     use super::*;
-    use crate::log::commit_record::After;
+    use crate::log::commit_record::NewState;
 
     #[test]
     fn keys_are_sorted_and_each_is_written_once() {
-        let behind = [
+        let suffixes = [
             "",
             "a",
             "b",
@@ -215,14 +215,14 @@ mod tests {
         ];
         for prefix in ["", "user:", "a prefix of more than eight bytes/"] {
             let mut dirty = WriteSet::default();
-            let keys = behind.iter().filter_map(|end| Key::new(&format!("{prefix}{end}")).ok());
-            for (place, key) in keys.enumerate() {
-                let before = Some(Stored {
-                    revision: Revision(place as u64),
+            let keys = suffixes.iter().filter_map(|end| Key::new(&format!("{prefix}{end}")).ok());
+            for (index, key) in keys.enumerate() {
+                let before = Some(PreviousEntry {
+                    revision: Revision(index as u64),
                     expires_at: None,
                     is_out_of_line: false,
                 });
-                dirty.add_key(&KeyChange { key, before, after: After::Expired }, Arc::default());
+                dirty.add_key(&KeyChange { key, before, after: NewState::Expired }, Arc::default());
             }
             let mut sorted: Vec<_> = dirty.keys.iter().map(|change| change.key.clone()).collect();
             sorted.sort();
@@ -233,10 +233,10 @@ mod tests {
                 sorted,
                 "keys behind {prefix:?}"
             );
-            let of = |name: &str| {
+            let changes_of = |name: &str| {
                 found.iter().find(|(first, _)| first.key.as_str() == format!("{prefix}{name}"))
             };
-            let revisions = of("ab").map(|(first, last)| {
+            let revisions = changes_of("ab").map(|(first, last)| {
                 first.before.zip(last.before).map(|(one, other)| (one.revision, other.revision))
             });
             assert!(

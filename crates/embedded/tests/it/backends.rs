@@ -1,25 +1,32 @@
 //! The conformance suite on every backend of this crate.
 
-use kvstore_conformance::{EAGER, NEED_KEEPING, conclude, engine, suite, unproven_of_stores};
+use kvstore_conformance::{
+    EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, assert_passed, engine, run_suite,
+    unproven_store_clauses,
+};
 
-use crate::fixtures::{Embedded, EngineKind, EngineOf, Memory};
+use crate::fixtures::{EmbeddedFixture, EngineKind, MemoryFixture, TestEngineFixture};
 
 #[test]
 fn memory_conforms() {
-    let report = suite(&|| Memory::fixture(None));
-    assert_eq!(unproven_of_stores(&report), NEED_KEEPING, "clauses that no passed case cites");
+    let report = run_suite(&|| MemoryFixture::fixture(None));
+    assert_eq!(
+        unproven_store_clauses(&report),
+        PERSISTENCE_CLAUSES,
+        "clauses that no passed case cites"
+    );
 }
 
 #[test]
 fn memory_conforms_while_it_reclaims_eagerly() {
-    suite(&|| Memory::fixture(EAGER));
+    run_suite(&|| MemoryFixture::fixture(EAGER_RECLAIM_INTERVAL));
 }
 
 #[test]
 fn embedded_conforms() {
-    let report = suite(&|| Embedded::fixture(None));
+    let report = run_suite(&|| EmbeddedFixture::fixture(None));
     assert_eq!(
-        unproven_of_stores(&report),
+        unproven_store_clauses(&report),
         Vec::<&str>::new(),
         "clauses that no passed case cites"
     );
@@ -32,12 +39,13 @@ fn embedded_conforms() {
 
 #[test]
 fn embedded_conforms_while_it_reclaims_eagerly() {
-    suite(&|| Embedded::fixture(EAGER));
+    run_suite(&|| EmbeddedFixture::fixture(EAGER_RECLAIM_INTERVAL));
 }
 
 #[test]
 fn the_memory_engine_conforms() {
-    let report = conclude(engine::run_all(&|| EngineOf::fixture(EngineKind::Memory)));
+    let report =
+        assert_passed(engine::run_all(&|| TestEngineFixture::fixture(EngineKind::InMemory)));
     // It has no files to make a checkpoint of (E3).
     for clause in ["E1", "E2"] {
         assert!(!report.unproven().contains(&clause), "{clause} is proven");
@@ -46,6 +54,6 @@ fn the_memory_engine_conforms() {
 
 #[test]
 fn the_rocks_engine_conforms() {
-    let report = conclude(engine::run_all(&|| EngineOf::fixture(EngineKind::Rocks)));
+    let report = assert_passed(engine::run_all(&|| TestEngineFixture::fixture(EngineKind::Rocks)));
     assert_eq!(report.counts().2, 0, "skipped cases: the rocks engine can run all");
 }

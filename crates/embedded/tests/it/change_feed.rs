@@ -2,15 +2,15 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use kvstore_conformance::{EAGER, START, data_dirs::config};
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_embedded, open_memory};
-use kvstore_storage::{ManualClock, RefusalClass, Store, StoreError};
+use kvstore_conformance::{EAGER_RECLAIM_INTERVAL, START, data_dirs::config};
+use kvstore_embedded::{ChangeRetention, EmbeddedConfig, open_embedded, open_memory};
+use kvstore_storage::{ManualClock, RejectionClass, Store, StoreError};
 use kvstore_types::{
     ChangeEvent, FeedCursor, FeedQuery, Item, Key, Mutation, Projection, Value, WriteBatch,
 };
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn put(store: &dyn Store) {
     put_at(store, "k", "v".into()).await;
@@ -29,39 +29,41 @@ fn after(after: FeedCursor) -> FeedQuery {
     FeedQuery { after, prefix: "".into(), limit: 1_000, projection: Projection::Full }
 }
 
-async fn count(store: &dyn Store, place: FeedCursor) -> usize {
-    store.read_changes(after(place), Duration::ZERO).await.expect("kept").value.events.len()
+async fn count(store: &dyn Store, cursor: FeedCursor) -> usize {
+    store.read_changes(after(cursor), Duration::ZERO).await.expect("kept").value.events.len()
 }
 
 #[tokio::test]
-async fn a_place_that_is_purged_foreign_or_from_the_future_is_refused() {
+async fn purged_foreign_or_future_cursor_is_rejected() {
     let (dir, other) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
-    let kept = ChangesKept { bytes: 0, ..ChangesKept::default() };
-    let config = EmbeddedConfig { changes_kept: kept, ..config(dir.path(), None) };
+    let retention = ChangeRetention { bytes: 0, ..ChangeRetention::default() };
+    let config = EmbeddedConfig { change_retention: retention, ..config(dir.path(), None) };
     let store = open_embedded(&config, Arc::new(ManualClock::at(START))).expect("a store");
-    let begin = store.changes_end().expect("a feed");
+    let start = store.changes_end().expect("a feed");
     // Somebody listens, so the record stays in memory too.
-    assert_eq!(count(&*store, begin).await, 0);
+    assert_eq!(count(&*store, start).await, 0);
     put(&*store).await;
     let end = store.changes_end().expect("a feed");
-    let foreign =
-        open_embedded(&self::config(other.path(), EAGER), Arc::new(ManualClock::at(START)))
-            .expect("a store")
-            .changes_end()
-            .expect("a feed");
-    for place in [
+    let foreign = open_embedded(
+        &self::config(other.path(), EAGER_RECLAIM_INTERVAL),
+        Arc::new(ManualClock::at(START)),
+    )
+    .expect("a store")
+    .changes_end()
+    .expect("a feed");
+    for cursor in [
         foreign,
         FeedCursor { record: end.record + 1, ..end },
         FeedCursor { run: 7, ..end },
-        FeedCursor { run: 7, ..begin },
-        FeedCursor { changes: 1, ..begin },
+        FeedCursor { run: 7, ..start },
+        FeedCursor { changes: 1, ..start },
         FeedCursor { changes: 1, ..end },
         FeedCursor { record: 0, ..end },
     ] {
-        let refused = store.read_changes(after(place), Duration::ZERO).await.map(|page| page.value);
-        assert!(matches!(refused, Err(StoreError::Purged)), "{place}: {refused:?}");
+        let result = store.read_changes(after(cursor), Duration::ZERO).await.map(|page| page.value);
+        assert!(matches!(result, Err(StoreError::Purged)), "{cursor}: {result:?}");
     }
-    assert_eq!(count(&*store, begin).await, 1);
+    assert_eq!(count(&*store, start).await, 1);
     store.shutdown().await.expect("closed");
     drop(store);
     // The next start deletes what nobody needs.
@@ -71,9 +73,9 @@ async fn a_place_that_is_purged_foreign_or_from_the_future_is_refused() {
             kvstore_testkit::pause().await;
         }
     };
-    tokio::time::timeout(PATIENCE, purged).await.expect("old files are deleted");
+    tokio::time::timeout(TIMEOUT, purged).await.expect("old files are deleted");
     assert!(matches!(
-        store.read_changes(after(begin), Duration::ZERO).await,
+        store.read_changes(after(start), Duration::ZERO).await,
         Err(StoreError::Purged)
     ));
     assert_eq!(count(&*store, end).await, 0);
@@ -83,24 +85,24 @@ async fn a_place_that_is_purged_foreign_or_from_the_future_is_refused() {
 
 /// Listeners take turns, and are told then which of the records that came meanwhile are for them.
 #[tokio::test(flavor = "multi_thread")]
-async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice() {
+async fn rate_limited_watchers_get_every_change_exactly_once() {
     const CHANGES: usize = 60;
     let dir = TempDir::new().expect("a directory");
     let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
         .expect("a store");
-    let begin = store.changes_end().expect("a feed");
-    let listeners: Vec<_> = (0..200)
+    let start = store.changes_end().expect("a feed");
+    let watchers: Vec<_> = (0..200)
         .map(|number| {
             let (store, prefix) = (Arc::clone(&store), format!("{:02}/", number % 20));
             tokio::spawn(async move {
-                let (mut place, mut seen) = (begin, Vec::new());
+                let (mut cursor, mut seen) = (start, Vec::new());
                 while seen.len() < CHANGES {
                     let query =
-                        FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(place) };
-                    let page = match store.read_changes(query, PATIENCE).await {
+                        FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(cursor) };
+                    let page = match store.read_changes(query, TIMEOUT).await {
                         // There is no memory for it yet; a service asks again too.
-                        Err(StoreError::Refused(refusal))
-                            if refusal.class == RefusalClass::Overloaded =>
+                        Err(StoreError::Rejected(rejection))
+                            if rejection.class == RejectionClass::Overloaded =>
                         {
                             kvstore_testkit::pause().await;
                             continue;
@@ -111,7 +113,7 @@ async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice()
                         ChangeEvent::Put(entry) => entry.key.to_string(),
                         other => panic!("{other:?}"),
                     }));
-                    place = page.next;
+                    cursor = page.next;
                 }
                 let written: Vec<_> =
                     (0..CHANGES).map(|change| format!("{prefix}{change}")).collect();
@@ -132,8 +134,8 @@ async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice()
     for writer in writers.collect::<Vec<_>>() {
         writer.await.expect("written");
     }
-    for listener in listeners {
-        tokio::time::timeout(PATIENCE, listener)
+    for watcher in watchers {
+        tokio::time::timeout(TIMEOUT, watcher)
             .await
             .expect("in time")
             .expect("all changes, in order");

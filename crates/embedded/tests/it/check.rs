@@ -8,7 +8,7 @@ use kvstore_conformance::{
 };
 use kvstore_embedded::{check_embedded, open_embedded};
 use kvstore_storage::{
-    CheckObserver, CheckProgress, Checked, Finding, ManualClock, OpenError, Store,
+    CheckObserver, CheckProgress, CheckSummary, Finding, ManualClock, OpenError, Store,
 };
 use kvstore_types::{
     Header, IdempotencyKey, Item, Key, Mutation, Revision, Timestamp, Ttl, WriteBatch,
@@ -19,13 +19,13 @@ use tempfile::TempDir;
 const LARGE: usize = 10_000;
 
 #[derive(Default)]
-struct Seen {
+struct RecordingObserver {
     findings: Vec<Finding>,
     notes: Vec<String>,
     last: CheckProgress,
 }
 
-impl CheckObserver for Seen {
+impl CheckObserver for RecordingObserver {
     fn finding(&mut self, finding: Finding) {
         self.findings.push(finding);
     }
@@ -44,13 +44,13 @@ impl CheckObserver for Seen {
     }
 }
 
-fn check(dir: &Path) -> (Checked, Seen) {
-    let mut seen = Seen::default();
+fn check(dir: &Path) -> (CheckSummary, RecordingObserver) {
+    let mut observer = RecordingObserver::default();
     let checked =
-        check_embedded(dir, |_, _, _| unreachable!("a single node has no Raft log"), &mut seen)
+        check_embedded(dir, |_, _, _| unreachable!("a single node has no Raft log"), &mut observer)
             .expect("a data directory that nobody uses");
-    assert_eq!(checked.findings, seen.findings.len() as u64, "{:?}", seen.findings);
-    (checked, seen)
+    assert_eq!(checked.findings, observer.findings.len() as u64, "{:?}", observer.findings);
+    (checked, observer)
 }
 
 fn put(key: &str, value: Vec<u8>, ttl: Option<u64>) -> Item {
@@ -71,7 +71,7 @@ async fn write(store: &Arc<dyn Store>, items: Vec<Item>, idempotency: Option<&st
 }
 
 /// A data directory with all kinds of records, closed.
-async fn filled() -> TempDir {
+async fn populated_dir() -> TempDir {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
     let store = open_embedded(&config(dir.path(), None), clock.clone()).expect("a new store");
@@ -91,7 +91,7 @@ async fn filled() -> TempDir {
     dir
 }
 
-fn opened(dir: &Path) -> DB {
+fn open_db(dir: &Path) -> DB {
     let families = ["default", "values", "expiry", "requests", "meta"];
     let families = families.map(|name| ColumnFamilyDescriptor::new(name, Options::default()));
     DB::open_cf_descriptors(&Options::default(), dir.join("db-000001"), families)
@@ -99,23 +99,23 @@ fn opened(dir: &Path) -> DB {
 }
 
 /// The stored keys of a family.
-fn keys(db: &DB, family: &str) -> Vec<Vec<u8>> {
-    let family = db.cf_handle(family).expect("a family");
-    db.iterator_cf(family, IteratorMode::Start)
+fn keys(db: &DB, column_family: &str) -> Vec<Vec<u8>> {
+    let column_family = db.cf_handle(column_family).expect("a family");
+    db.iterator_cf(column_family, IteratorMode::Start)
         .map(|record| record.expect("readable").0.into_vec())
         .collect()
 }
 
-fn key_that(db: &DB, family: &str, is_it: impl Fn(&[u8]) -> bool) -> Vec<u8> {
-    keys(db, family).into_iter().find(|key| is_it(key)).expect("such a record")
+fn find_key(db: &DB, column_family: &str, predicate: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    keys(db, column_family).into_iter().find(|key| predicate(key)).expect("such a record")
 }
 
-fn set(db: &DB, family: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-    db.put_cf(db.cf_handle(family).expect("a family"), key, value).expect("written");
+fn set(db: &DB, column_family: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+    db.put_cf(db.cf_handle(column_family).expect("a family"), key, value).expect("written");
 }
 
-fn remove(db: &DB, family: &str, key: impl AsRef<[u8]>) {
-    db.delete_cf(db.cf_handle(family).expect("a family"), key).expect("deleted");
+fn remove(db: &DB, column_family: &str, key: impl AsRef<[u8]>) {
+    db.delete_cf(db.cf_handle(column_family).expect("a family"), key).expect("deleted");
 }
 
 /// An entry's record with an empty value.
@@ -134,31 +134,34 @@ fn record(version: u64, revision: u64, updated_at: Timestamp) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_the_store_wrote_is_sound() {
-    let dir = filled().await;
-    let (checked, seen) = check(dir.path());
-    assert_eq!(seen.findings, [], "a sound store");
-    assert_eq!(seen.notes, Vec::<String>::new());
+async fn intact_store_has_no_findings() {
+    let dir = populated_dir().await;
+    let (checked, observer) = check(dir.path());
+    assert_eq!(observer.findings, [], "a sound store");
+    assert_eq!(observer.notes, Vec::<String>::new());
     // Five entries, three values apart, three expiries, two records and their places in the queue, one position.
     assert_eq!(
         (checked.items, checked.position.map(|position| position.revision)),
         (16, Some(Revision(4)))
     );
-    assert!(checked.bytes > 3 * LARGE as u64 && seen.last.items == checked.items, "{checked:?}");
+    assert!(
+        checked.bytes > 3 * LARGE as u64 && observer.last.items == checked.items,
+        "{checked:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_directory_in_use_is_not_checked() {
+async fn directory_in_use_is_not_checked() {
     let dir = TempDir::new().expect("a directory");
     let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
         .expect("a new store");
-    let refused = check_embedded(
+    let error = check_embedded(
         dir.path(),
         |_, _, _| unreachable!("a single node has no Raft log"),
-        &mut Seen::default(),
+        &mut RecordingObserver::default(),
     )
     .expect_err("refused");
-    assert!(matches!(refused, OpenError::InUse(_)), "{refused}");
+    assert!(matches!(error, OpenError::InUse(_)), "{error}");
     store.shutdown().await.expect("flushed");
 }
 
@@ -178,13 +181,13 @@ const CASES: &[Case] = &[
         "its times can't be",
     ),
     (
-        |db| remove(db, "values", key_that(db, "values", |key| key.starts_with(b"large\0"))),
+        |db| remove(db, "values", find_key(db, "values", |key| key.starts_with(b"large\0"))),
         "default",
         b"large",
         "revision 3, is missing",
     ),
     (
-        |db| set(db, "values", key_that(db, "values", |key| key.starts_with(b"large\0")), [9; 5]),
+        |db| set(db, "values", find_key(db, "values", |key| key.starts_with(b"large\0")), [9; 5]),
         "values",
         b"large",
         "has 5 bytes",
@@ -203,7 +206,7 @@ const CASES: &[Case] = &[
     ),
     (|db| set(db, "values", b"nonsense", []), "values", b"nonsense", "not that of a value"),
     (
-        |db| remove(db, "expiry", key_that(db, "expiry", |key| key.ends_with(b"mortal"))),
+        |db| remove(db, "expiry", find_key(db, "expiry", |key| key.ends_with(b"mortal"))),
         "default",
         b"mortal",
         "does not name it",
@@ -226,7 +229,7 @@ const CASES: &[Case] = &[
             remove(
                 db,
                 "requests",
-                key_that(db, "requests", |key| key.starts_with(b"q") && key.ends_with(b"twice")),
+                find_key(db, "requests", |key| key.starts_with(b"q") && key.ends_with(b"twice")),
             )
         },
         "requests",
@@ -241,56 +244,56 @@ const CASES: &[Case] = &[
 ];
 
 #[tokio::test]
-async fn each_damage_is_one_finding_that_names_it() {
-    for (number, (damage, place, key, what)) in CASES.iter().enumerate() {
-        let dir = filled().await;
-        let db = opened(dir.path());
-        damage(&db);
+async fn each_corruption_produces_one_specific_finding() {
+    for (number, (corrupt, location, key, message)) in CASES.iter().enumerate() {
+        let dir = populated_dir().await;
+        let db = open_db(dir.path());
+        corrupt(&db);
         drop(db);
-        let (_, seen) = check(dir.path());
-        let [finding] = &seen.findings[..] else {
-            panic!("case {number}, {what:?}: {:?}", seen.findings)
+        let (_, observer) = check(dir.path());
+        let [finding] = &observer.findings[..] else {
+            panic!("case {number}, {message:?}: {:?}", observer.findings)
         };
-        assert_eq!(finding.place, *place, "case {number}: {finding:?}");
+        assert_eq!(finding.location, *location, "case {number}: {finding:?}");
         assert!(
             finding.key.as_ref().is_some_and(|found| found.starts_with(key)),
             "case {number}: {finding:?}"
         );
-        assert!(finding.what.contains(what), "case {number}: {finding:?}");
+        assert!(finding.description.contains(message), "case {number}: {finding:?}");
     }
 }
 
 #[tokio::test]
-async fn a_flipped_byte_in_a_table_is_found_and_the_file_is_named() {
-    let dir = filled().await;
-    let tables = fs::read_dir(dir.path().join("db-000001"))
+async fn flipped_byte_in_sst_file_is_reported_with_file_name() {
+    let dir = populated_dir().await;
+    let sst_files = fs::read_dir(dir.path().join("db-000001"))
         .expect("a database")
         .map(|file| file.expect("a file").path());
-    let mut tables: Vec<_> = tables
+    let mut sst_files: Vec<_> = sst_files
         .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
         .collect();
-    tables.sort();
-    assert!(tables.len() >= 5, "{tables:?}");
-    for table in &tables {
-        let sound = fs::read(table).expect("readable");
-        let mut bytes = sound.clone();
+    sst_files.sort();
+    assert!(sst_files.len() >= 5, "{sst_files:?}");
+    for sst_file in &sst_files {
+        let intact = fs::read(sst_file).expect("readable");
+        let mut bytes = intact.clone();
         // The first block of a table holds records.
         bytes[20] ^= 0x10;
-        fs::write(table, &bytes).expect("writable");
-        let (_, seen) = check(dir.path());
-        let name = table.file_name().and_then(|name| name.to_str()).expect("a name");
+        fs::write(sst_file, &bytes).expect("writable");
+        let (_, observer) = check(dir.path());
+        let name = sst_file.file_name().and_then(|name| name.to_str()).expect("a name");
         assert!(
-            seen.findings.iter().any(|finding| finding.what.contains(name)),
+            observer.findings.iter().any(|finding| finding.description.contains(name)),
             "{name}: {:?}",
-            seen.findings
+            observer.findings
         );
-        fs::write(table, &sound).expect("writable");
+        fs::write(sst_file, &intact).expect("writable");
     }
-    assert_eq!(check(dir.path()).1.findings, [], "mended");
+    assert_eq!(check(dir.path()).1.findings, [], "the repaired files should have no findings");
 }
 
 #[tokio::test]
-async fn beyond_a_damaged_table_the_others_are_read() {
+async fn check_continues_after_a_corrupt_sst_file() {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
     for part in 0..3 {
@@ -302,9 +305,9 @@ async fn beyond_a_damaged_table_the_others_are_read() {
         write(&store, items, None).await;
         store.shutdown().await.expect("flushed");
     }
-    let db = opened(dir.path());
+    let db = open_db(dir.path());
     let files = db.live_files().expect("files");
-    let table = files
+    let sst_file = files
         .iter()
         .find(|file| file.start_key.as_deref() == Some(b"0-000"))
         .expect("the first table")
@@ -312,27 +315,30 @@ async fn beyond_a_damaged_table_the_others_are_read() {
         .clone();
     set(&db, "default", "2-alien", [9]);
     drop(db);
-    let path = dir.path().join("db-000001").join(table.trim_start_matches('/'));
+    let path = dir.path().join("db-000001").join(sst_file.trim_start_matches('/'));
     let mut bytes = fs::read(&path).expect("readable");
     bytes[20] ^= 0x10;
     fs::write(&path, bytes).expect("writable");
-    let (checked, seen) = check(dir.path());
+    let (checked, observer) = check(dir.path());
     assert!(
-        seen.findings.iter().any(|finding| finding.what.contains(table.trim_start_matches('/'))),
+        observer
+            .findings
+            .iter()
+            .any(|finding| finding.description.contains(sst_file.trim_start_matches('/'))),
         "{:?}",
-        seen.findings
+        observer.findings
     );
     assert!(
-        seen.findings.iter().any(|finding| finding.key.as_deref() == Some(b"2-alien")),
+        observer.findings.iter().any(|finding| finding.key.as_deref() == Some(b"2-alien")),
         "{:?}",
-        seen.findings
+        observer.findings
     );
     assert!(checked.items >= 200, "{checked:?}");
 }
 
 /// Damage in the middle of the log would lose what follows it: nothing is opened, and the place is named.
 #[tokio::test]
-async fn damage_in_the_log_with_more_after_it_is_a_finding() {
+async fn corruption_in_the_middle_of_the_log_is_reported() {
     let dir = TempDir::new().expect("a directory");
     let copy = TempDir::new().expect("a directory");
     let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
@@ -359,34 +365,39 @@ async fn damage_in_the_log_with_more_after_it_is_a_finding() {
     // In the first record.
     bytes[100] ^= 1;
     fs::write(&log, &bytes).expect("writable");
-    let (_, seen) = check(&data);
-    let [finding] = &seen.findings[..] else { panic!("{:?}", seen.findings) };
+    let (_, observer) = check(&data);
+    let [finding] = &observer.findings[..] else { panic!("{:?}", observer.findings) };
     assert!(
-        finding.what.contains(".log from offset 64 on") && finding.what.contains("records follow"),
+        finding.description.contains(".log from offset 64 on")
+            && finding.description.contains("records follow"),
         "{finding:?}"
     );
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was cut");
 }
 
 #[tokio::test]
-async fn a_table_that_is_missing_is_a_finding() {
-    let dir = filled().await;
-    let table = fs::read_dir(dir.path().join("db-000001"))
+async fn missing_sst_file_is_reported() {
+    let dir = populated_dir().await;
+    let sst_file = fs::read_dir(dir.path().join("db-000001"))
         .expect("a database")
         .map(|file| file.expect("a file").path());
-    let table = table
+    let sst_file = sst_file
         .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
         .max()
         .expect("a table");
-    fs::remove_file(&table).expect("removable");
-    let (_, seen) = check(dir.path());
-    let name = table.file_name().and_then(|name| name.to_str()).expect("a name");
-    assert!(seen.findings.iter().any(|finding| finding.what.contains(name)), "{:?}", seen.findings);
+    fs::remove_file(&sst_file).expect("removable");
+    let (_, observer) = check(dir.path());
+    let name = sst_file.file_name().and_then(|name| name.to_str()).expect("a name");
+    assert!(
+        observer.findings.iter().any(|finding| finding.description.contains(name)),
+        "{:?}",
+        observer.findings
+    );
 }
 
 /// A log that was deleted left a store that was called sound.
 #[tokio::test]
-async fn acknowledged_writes_that_are_missing_are_a_finding() {
+async fn missing_acknowledged_writes_are_reported() {
     let (dir, copy) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
     let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
         .expect("a new store");
@@ -396,10 +407,10 @@ async fn acknowledged_writes_that_are_missing_are_a_finding() {
     store.shutdown().await.expect("flushed");
     assert_eq!(check(&data).1.findings, [], "the data as they were");
     fs::remove_dir_all(data.join("db-000001/wal")).expect("removable");
-    let (_, seen) = check(&data);
-    let [finding] = &seen.findings[..] else { panic!("{:?}", seen.findings) };
+    let (_, observer) = check(&data);
+    let [finding] = &observer.findings[..] else { panic!("{:?}", observer.findings) };
     assert!(
-        finding.what.contains("acknowledged writes are missing: writes up to revision 1 "),
+        finding.description.contains("acknowledged writes are missing: writes up to revision 1 "),
         "{finding:?}"
     );
 }

@@ -56,7 +56,7 @@ fn stat(engine: &dyn Engine, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_finds_nothing_in_memory_reads_blocks_and_not_the_index_of_a_whole_table() {
+async fn cold_read_does_not_load_the_entire_sst_index() {
     let dir = TempDir::new().expect("a directory");
     fill(dir.path()).await;
     // Not even the index of one table fits into this block cache.
@@ -64,14 +64,14 @@ async fn a_read_that_finds_nothing_in_memory_reads_blocks_and_not_the_index_of_a
         MemoryPlan { block_cache: 128 << 10, entry_cache: 64 << 10, ..MemoryPlan::from_mb(64) };
     let engine = open_engine(&EmbeddedConfig { memory: plan, ..config(dir.path(), None) })
         .expect("the same store");
-    let is_at_rest = || {
+    let is_idle = || {
         Ok(stat(&*engine, "engine_running_compactions") == 0
             && stat(&*engine, "engine_pending_compaction_bytes") == 0)
     };
     kvstore_testkit::wait_until(
         "compaction is at rest",
         std::time::Duration::from_secs(30),
-        is_at_rest,
+        is_idle,
     )
     .expect("in time");
 
@@ -84,8 +84,15 @@ async fn a_read_that_finds_nothing_in_memory_reads_blocks_and_not_the_index_of_a
             .expect("an entry");
         assert_eq!(found.value.expect("a value"), value(number));
     }
-    let each = (stat(&*engine, "engine_last_level_read_bytes_total") - before) / u64::from(READS);
+    let bytes_per_read =
+        (stat(&*engine, "engine_last_level_read_bytes_total") - before) / u64::from(READS);
     // Less than half a block each would mean that other tables or memory had the answers.
-    assert!(each > 2_000, "{each} bytes of the last level: the reads went elsewhere");
-    assert!(each <= BYTES_PER_READ_MAX, "{each} bytes are read for an entry of {VALUE_BYTES}");
+    assert!(
+        bytes_per_read > 2_000,
+        "{bytes_per_read} bytes of the last level: the reads went elsewhere"
+    );
+    assert!(
+        bytes_per_read <= BYTES_PER_READ_MAX,
+        "{bytes_per_read} bytes are read for an entry of {VALUE_BYTES}"
+    );
 }

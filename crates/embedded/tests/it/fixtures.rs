@@ -12,42 +12,43 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_conformance::{
-    Fixture, START, Stop,
+    CaseError, Fixture, START,
     data_dirs::{config, copy_dir},
     engine::EngineFixture,
 };
 use kvstore_embedded::{
     EmbeddedConfig, Engine, open_embedded, open_engine, open_memory, open_memory_engine,
-    open_memory_within,
+    open_memory_with_budget,
 };
 use kvstore_storage::{Budget, Checkpoint, Clock, ManualClock, MemoryPlan, OpenError, Store};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
 /// The specification.
-pub(crate) struct Memory {
+pub(crate) struct MemoryFixture {
     name: &'static str,
     clock: Arc<ManualClock>,
     store: Arc<dyn Store>,
 }
 
-impl Memory {
-    pub(crate) fn fixture(reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
+impl MemoryFixture {
+    pub(crate) fn fixture(reclaim_interval: Option<Duration>) -> Arc<dyn Fixture> {
         let clock = Arc::new(ManualClock::at(START));
-        let store = match reclaim_every {
-            Some(_) => open_memory(clock.clone(), reclaim_every),
-            None => {
-                open_memory_within(Budget::new(MemoryPlan::from_mb(512).in_flight), clock.clone())
-            }
+        let store = match reclaim_interval {
+            Some(_) => open_memory(clock.clone(), reclaim_interval),
+            None => open_memory_with_budget(
+                Budget::new(MemoryPlan::from_mb(512).in_flight),
+                clock.clone(),
+            ),
         };
         let store = store.expect("a thread for the committer");
-        let name = if reclaim_every.is_some() { "memory, reclaiming eagerly" } else { "memory" };
+        let name = if reclaim_interval.is_some() { "memory, reclaiming eagerly" } else { "memory" };
         Arc::new(Self { name, clock, store })
     }
 }
 
 #[async_trait]
-impl Fixture for Memory {
+impl Fixture for MemoryFixture {
     fn name(&self) -> &str {
         self.name
     }
@@ -56,54 +57,54 @@ impl Fixture for Memory {
         &self.clock
     }
 
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         Ok(Arc::clone(&self.store))
     }
 
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 }
 
-type Open = fn(&EmbeddedConfig, Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError>;
+type OpenFn = fn(&EmbeddedConfig, Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError>;
 
 /// The embedded store, in a directory that goes with the fixture.
-pub(crate) struct Embedded {
+pub(crate) struct EmbeddedFixture {
     name: &'static str,
-    open: Open,
+    open: OpenFn,
     crashes: AtomicUsize,
-    reclaim_every: Option<Duration>,
+    reclaim_interval: Option<Duration>,
     clock: Arc<ManualClock>,
     store: Mutex<Option<Arc<dyn Store>>>,
     /// Last: a store whose directory is gone before it takes a second to close.
     dir: TempDir,
 }
 
-impl Embedded {
-    pub(crate) fn fixture(reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
+impl EmbeddedFixture {
+    pub(crate) fn fixture(reclaim_interval: Option<Duration>) -> Arc<dyn Fixture> {
         Self::fixture_on(
-            if reclaim_every.is_some() { "embedded, reclaiming eagerly" } else { "embedded" },
+            if reclaim_interval.is_some() { "embedded, reclaiming eagerly" } else { "embedded" },
             open_embedded,
-            reclaim_every,
+            reclaim_interval,
         )
     }
 
     /// The same on another storage engine.
     pub(crate) fn fixture_on(
         name: &'static str,
-        open: Open,
-        reclaim_every: Option<Duration>,
+        open: OpenFn,
+        reclaim_interval: Option<Duration>,
     ) -> Arc<dyn Fixture> {
         Arc::new(Self {
             name,
             open,
             dir: TempDir::new().expect("a temporary directory"),
             crashes: AtomicUsize::new(0),
-            reclaim_every,
+            reclaim_interval,
             clock: Arc::new(ManualClock::at(START)),
             store: Mutex::new(None),
         })
@@ -113,8 +114,8 @@ impl Embedded {
         self.dir.path().join("data")
     }
 
-    async fn open(&self, dir: PathBuf) -> Result<Arc<dyn Store>, Stop> {
-        let (config, clock) = (config(&dir, self.reclaim_every), self.clock.clone());
+    async fn open(&self, dir: PathBuf) -> Result<Arc<dyn Store>, CaseError> {
+        let (config, clock) = (config(&dir, self.reclaim_interval), self.clock.clone());
         // The threads of a store that was shut down may hold its directory for a moment more.
         let opened = tokio::time::timeout(Duration::from_secs(30), async {
             loop {
@@ -126,13 +127,13 @@ impl Embedded {
             }
         });
         opened.await.map_err(|_| {
-            Stop::Failed("the data directory is still in use after 30 seconds".into())
+            CaseError::Failed("the data directory is still in use after 30 seconds".into())
         })?
     }
 }
 
 #[async_trait]
-impl Fixture for Embedded {
+impl Fixture for EmbeddedFixture {
     fn name(&self) -> &str {
         self.name
     }
@@ -141,7 +142,7 @@ impl Fixture for Embedded {
         &self.clock
     }
 
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         let mut slot = self.store.lock().await;
         if slot.is_none() {
             *slot = Some(self.open(self.data_dir()).await?);
@@ -149,18 +150,21 @@ impl Fixture for Embedded {
         Ok(slot.clone().expect("it was just opened"))
     }
 
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let mut slot = self.store.lock().await;
         if let Some(store) = slot.take() {
             store.shutdown().await?;
-            released(store).await?;
+            wait_until_released(store).await?;
         }
         let store = self.open(self.data_dir()).await?;
         *slot = Some(Arc::clone(&store));
         Ok(Some(store))
     }
 
-    async fn copy(&self, checkpoint: Checkpoint) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn open_checkpoint(
+        &self,
+        checkpoint: Checkpoint,
+    ) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let copy =
             self.dir.path().join(format!("copy-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
         let database = copy.join("db-000001");
@@ -175,7 +179,7 @@ impl Fixture for Embedded {
         Ok(Some(self.open(copy).await?))
     }
 
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         // What a killed process leaves is its files as they are now.
         let copy =
             self.dir.path().join(format!("crash-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
@@ -191,17 +195,19 @@ fn make_data_dir(root: &Path) -> std::io::Result<()> {
 }
 
 /// Waits until the store was let go of by all: reads that run on other threads hold it, and its directory, for a moment more.
-async fn released(store: Arc<dyn Store>) -> Result<(), Stop> {
+async fn wait_until_released(store: Arc<dyn Store>) -> Result<(), CaseError> {
     let waited = tokio::time::timeout(Duration::from_secs(30), async {
         while Arc::strong_count(&store) > 1 {
             kvstore_testkit::pause().await;
         }
     });
-    waited.await.map_err(|_| Stop::Failed("the case still holds the store that it reopens".into()))
+    waited
+        .await
+        .map_err(|_| CaseError::Failed("the case still holds the store that it reopens".into()))
 }
 
 /// An engine for the engine suite.
-pub(crate) struct EngineOf {
+pub(crate) struct TestEngineFixture {
     dir: TempDir,
     paths: AtomicUsize,
     kind: EngineKind,
@@ -210,11 +216,11 @@ pub(crate) struct EngineOf {
 /// Which engine.
 #[derive(Clone, Copy)]
 pub(crate) enum EngineKind {
-    Memory,
+    InMemory,
     Rocks,
 }
 
-impl EngineOf {
+impl TestEngineFixture {
     pub(crate) fn fixture(kind: EngineKind) -> Arc<dyn EngineFixture> {
         Arc::new(Self {
             dir: TempDir::new().expect("a temporary directory"),
@@ -224,26 +230,26 @@ impl EngineOf {
     }
 }
 
-impl EngineFixture for EngineOf {
+impl EngineFixture for TestEngineFixture {
     fn name(&self) -> &str {
         match self.kind {
-            EngineKind::Memory => "memory",
+            EngineKind::InMemory => "memory",
             EngineKind::Rocks => "rocks",
         }
     }
 
-    fn open(&self) -> Result<Arc<dyn Engine>, Stop> {
+    fn open(&self) -> Result<Arc<dyn Engine>, CaseError> {
         match self.kind {
-            EngineKind::Memory => Ok(open_memory_engine()),
+            EngineKind::InMemory => Ok(open_memory_engine()),
             EngineKind::Rocks => Ok(open_engine(&config(&self.dir.path().join("data"), None))?),
         }
     }
 
-    fn keeps(&self) -> bool {
+    fn is_persistent(&self) -> bool {
         matches!(self.kind, EngineKind::Rocks)
     }
 
-    fn open_checkpoint(&self, path: &Path) -> Result<Arc<dyn Engine>, Stop> {
+    fn open_checkpoint(&self, path: &Path) -> Result<Arc<dyn Engine>, CaseError> {
         let root = self.new_path();
         fs::create_dir(&root)?;
         fs::rename(path, root.join("db-000001"))?;

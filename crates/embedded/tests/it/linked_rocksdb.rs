@@ -9,7 +9,7 @@ use kvstore_storage::ManualClock;
 use tempfile::TempDir;
 
 #[test]
-fn the_linked_rocksdb_is_the_one_of_cargo_lock() {
+fn linked_rocksdb_matches_cargo_lock() {
     let lock = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.lock"))
         .expect("Cargo.lock");
     let package = lock
@@ -28,7 +28,7 @@ fn the_linked_rocksdb_is_the_one_of_cargo_lock() {
             .expect("a new store"),
     );
     let log = fs::read_to_string(dir.path().join("db-000001/LOG")).expect("RocksDB's own log");
-    let lacks = |what: &str| !log.lines().any(|line| line.trim_end().ends_with(what));
+    let lacks = |suffix: &str| !log.lines().any(|line| line.trim_end().ends_with(suffix));
     assert!(
         !lacks(&format!("RocksDB version: {version}")),
         "Cargo.lock names RocksDB {version}; run `make deps`. Linked is:\n{log}"

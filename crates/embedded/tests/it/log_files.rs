@@ -34,7 +34,7 @@ async fn put(store: &Arc<dyn Store>, key: &str) {
     store.write(batch(key)).await.expect("acknowledged");
 }
 
-async fn holds(store: &Arc<dyn Store>, number: usize) -> bool {
+async fn contains_key(store: &Arc<dyn Store>, number: usize) -> bool {
     let key = Key::new(&format!("k{number}")).expect("a key");
     store
         .read(&key, Projection::Header, Consistency::Linearizable)
@@ -48,7 +48,7 @@ async fn close(store: Arc<dyn Store>) {
 }
 
 /// What `kill -9` leaves after some writes: the files as they are, with all that was written in the log.
-async fn killed() -> (TempDir, PathBuf) {
+async fn crashed_store() -> (TempDir, PathBuf) {
     let dir = TempDir::new().expect("a directory");
     let (served, data) = (dir.path().join("served"), dir.path().join("data"));
     let store = open(&served).expect("a new store");
@@ -71,26 +71,26 @@ fn logs(data: &Path) -> Vec<PathBuf> {
     logs
 }
 
-fn refused(data: &Path, what: &str) -> String {
+fn startup_error(data: &Path, case: &str) -> String {
     let error = open(data).err();
     assert!(
         matches!(error, Some(OpenError::Incomplete(_))),
-        "{what}: the start ended with {error:?}"
+        "{case}: the start ended with {error:?}"
     );
     error.map_or_else(String::new, |error| error.to_string())
 }
 
 #[tokio::test]
-async fn a_log_that_was_deleted_or_emptied_is_missed() {
+async fn deleted_or_emptied_log_is_detected() {
     for emptied in [true, false] {
-        let (dir, data) = killed().await;
-        let aside = dir.path().join("aside.log");
+        let (dir, data) = crashed_store().await;
+        let saved_log = dir.path().join("aside.log");
         let logs = logs(&data);
         let [log] = &logs[..] else { panic!("{logs:?}") };
-        fs::copy(log, &aside).expect("copied");
+        fs::copy(log, &saved_log).expect("copied");
         if emptied { fs::write(log, "") } else { fs::remove_file(log) }.expect("lost");
         for _ in 0..2 {
-            let reason = refused(&data, if emptied { "emptied" } else { "deleted" });
+            let reason = startup_error(&data, if emptied { "emptied" } else { "deleted" });
             assert!(
                 reason.contains("up to revision 20") && reason.contains("end at revision 0"),
                 "{reason}"
@@ -98,22 +98,22 @@ async fn a_log_that_was_deleted_or_emptied_is_missed() {
             assert!(reason.contains(&data.join("ACCEPT_LOSS").display().to_string()), "{reason}");
         }
         // Whoever only moved it away has lost nothing by the tries.
-        fs::copy(&aside, log).expect("put back");
+        fs::copy(&saved_log, log).expect("put back");
         let store = open(&data).expect("all is there again");
         for number in 0..WRITES {
-            assert!(holds(&store, number).await, "write {number} is gone");
+            assert!(contains_key(&store, number).await, "write {number} is gone");
         }
         close(store).await;
     }
 }
 
 #[tokio::test]
-async fn a_loss_is_accepted_for_one_start_and_no_revision_is_given_again() {
-    let (_dir, data) = killed().await;
+async fn accept_loss_applies_once_and_revisions_are_not_reused() {
+    let (_dir, data) = crashed_store().await;
     logs(&data).iter().for_each(|log| fs::remove_file(log).expect("lost"));
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     let store = open(&data).expect("the loss was accepted");
-    assert!(!holds(&store, 0).await, "the log was lost");
+    assert!(!contains_key(&store, 0).await, "the log was lost");
     assert!(
         store.applied_revision() > Revision(20),
         "revisions go on at {}",
@@ -127,7 +127,7 @@ async fn a_loss_is_accepted_for_one_start_and_no_revision_is_given_again() {
 
 /// The mark was older than what was lost, and the revisions of that were given again to other writes.
 #[tokio::test]
-async fn a_loss_behind_an_old_mark_has_no_revision_given_again() {
+async fn revisions_lost_past_an_old_high_water_mark_are_not_reused() {
     let dir = TempDir::new().expect("a directory");
     let (served, data) = (dir.path().join("served"), dir.path().join("data"));
     let store = open(&served).expect("a new store");
@@ -147,7 +147,7 @@ async fn a_loss_behind_an_old_mark_has_no_revision_given_again() {
     bytes[at] ^= 1;
     fs::write(&log, bytes).expect("writable");
     fs::write(data.join("MARK"), mark).expect("an old mark");
-    refused(&data, "acknowledged writes follow the damage");
+    startup_error(&data, "acknowledged writes follow the damage");
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     let store = open(&data).expect("the loss was accepted");
     assert!(
@@ -160,8 +160,8 @@ async fn a_loss_behind_an_old_mark_has_no_revision_given_again() {
 
 /// Where no new mark could be written, as on a full disk, the acceptance stayed, and the next loss was accepted too.
 #[tokio::test]
-async fn an_acceptance_counts_for_one_start_also_where_no_mark_can_be_written() {
-    let (_dir, data) = killed().await;
+async fn accept_loss_applies_once_even_if_high_water_mark_is_unwritable() {
+    let (_dir, data) = crashed_store().await;
     logs(&data).iter().for_each(|log| fs::remove_file(log).expect("lost"));
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     fs::create_dir(data.join("MARK.new")).expect("in the way of the new mark");
@@ -172,14 +172,14 @@ async fn an_acceptance_counts_for_one_start_also_where_no_mark_can_be_written() 
 
 /// Damage to the last record looked like a write that was cut off, and was passed over.
 #[tokio::test]
-async fn a_damaged_last_record_that_was_acknowledged_is_refused_and_not_cut() {
-    let (_dir, data) = killed().await;
+async fn corrupt_acknowledged_last_record_fails_startup() {
+    let (_dir, data) = crashed_store().await;
     let log = logs(&data).pop().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("a record");
     bytes[end - 20] ^= 1;
     fs::write(&log, &bytes).expect("writable");
-    let reason = refused(&data, "a flipped bit");
+    let reason = startup_error(&data, "a flipped bit");
     assert!(
         reason.contains("up to revision 20")
             && reason.contains(&format!("{} from offset", log.display())),
@@ -190,9 +190,9 @@ async fn a_damaged_last_record_that_was_acknowledged_is_refused_and_not_cut() {
 
 /// After a power loss the mark may be older than the log, and after a copy by hand there may be none.
 #[tokio::test]
-async fn an_old_or_missing_mark_keeps_nobody_from_starting() {
+async fn old_or_missing_high_water_mark_does_not_prevent_startup() {
     for missing in [true, false] {
-        let (_dir, data) = killed().await;
+        let (_dir, data) = crashed_store().await;
         let mark = data.join("MARK");
         let newest = fs::read(&mark).expect("a mark");
         close(open(&data).expect("all is there")).await;
@@ -202,7 +202,7 @@ async fn an_old_or_missing_mark_keeps_nobody_from_starting() {
         if missing { fs::remove_file(&mark) } else { fs::write(&mark, &newest) }
             .expect("the mark of before");
         let store = open(&data).expect("the log goes further than the mark");
-        assert!(holds(&store, WRITES - 1).await);
+        assert!(contains_key(&store, WRITES - 1).await);
         close(store).await;
         assert!(mark.exists(), "no new mark was begun");
     }
@@ -210,7 +210,7 @@ async fn an_old_or_missing_mark_keeps_nobody_from_starting() {
 
 /// After a clean stop the log is needed for nothing, and its files may go.
 #[tokio::test]
-async fn a_log_that_a_clean_stop_left_is_not_missed() {
+async fn log_is_not_required_after_clean_shutdown() {
     let dir = TempDir::new().expect("a directory");
     for round in 0..3 {
         let store = open(dir.path()).unwrap_or_else(|error| panic!("round {round}: {error}"));
@@ -219,6 +219,6 @@ async fn a_log_that_a_clean_stop_left_is_not_missed() {
         logs(dir.path()).iter().for_each(|log| fs::remove_file(log).expect("removable"));
     }
     let store = open(dir.path()).expect("all is in tables");
-    assert!(holds(&store, 0).await && holds(&store, 2).await);
+    assert!(contains_key(&store, 0).await && contains_key(&store, 2).await);
     close(store).await;
 }

@@ -16,7 +16,7 @@ use proptest::{
 };
 use tempfile::TempDir;
 
-use self::history::{Op, Reader, op};
+use self::history::{Op, RequestBuilder, op};
 
 const HISTORIES: u32 = 64;
 const OPS: usize = 60;
@@ -30,10 +30,10 @@ proptest! {
     })]
 
     #[test]
-    fn embedded_answers_as_the_specification_does(history in prop::collection::vec(op(), 1..=OPS)) {
+    fn embedded_store_matches_reference_model(history in prop::collection::vec(op(), 1..=OPS)) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            let mut pair = Pair::open().await;
+            let mut pair = StorePair::open().await;
             for (step, op) in history.into_iter().enumerate() {
                 pair.step(step, op).await?;
             }
@@ -43,32 +43,31 @@ proptest! {
 }
 
 /// The two stores, and what the history has learnt so far.
-struct Pair {
+struct StorePair {
     config: EmbeddedConfig,
     clocks: [Arc<ManualClock>; 2],
-    specification: Arc<dyn Store>,
+    model: Arc<dyn Store>,
     embedded: Arc<dyn Store>,
     now: Timestamp,
-    reader: Reader,
+    requests: RequestBuilder,
     /// Last: a store whose directory is gone before it takes a second to close.
     _dir: TempDir,
 }
 
-impl Pair {
+impl StorePair {
     async fn open() -> Self {
         let dir = TempDir::new().expect("a temporary directory");
         let config = config(&dir.path().join("data"), None);
         let clocks = [Arc::new(ManualClock::at(START)), Arc::new(ManualClock::at(START))];
-        let specification =
-            open_memory(clocks[0].clone(), None).expect("a thread for the committer");
+        let model = open_memory(clocks[0].clone(), None).expect("a thread for the committer");
         let embedded = open(&config, &clocks[1]).await;
         Self {
             config,
             clocks,
-            specification,
+            model,
             embedded,
             now: START,
-            reader: Reader::default(),
+            requests: RequestBuilder::default(),
             _dir: dir,
         }
     }
@@ -76,19 +75,16 @@ impl Pair {
     async fn step(&mut self, step: usize, op: Op) -> Result<(), TestCaseError> {
         let at = format!("step {step}, {op:?}");
         match op {
-            Op::Write(write) => {
-                let batch = self.reader.batch(&write);
-                let expected = self
-                    .specification
-                    .write(Arc::clone(&batch))
-                    .await
-                    .expect("the specification writes");
+            Op::Batch(write) => {
+                let batch = self.requests.batch(&write);
+                let expected =
+                    self.model.write(Arc::clone(&batch)).await.expect("the specification writes");
                 let found = self.embedded.write(batch).await.expect("the embedded store writes");
                 prop_assert_eq!(&found, &expected, "the outcome at {}", at);
-                self.reader.learn(&expected);
+                self.requests.record_outcome(&expected);
                 prop_assert_eq!(
                     self.embedded.applied_revision(),
-                    self.specification.applied_revision(),
+                    self.model.applied_revision(),
                     "the revision at {}",
                     at
                 );
@@ -96,7 +92,7 @@ impl Pair {
             Op::Read(key, projection) => {
                 let key = history::key(key);
                 let expected = self
-                    .specification
+                    .model
                     .read(&key, projection, Consistency::Linearizable)
                     .await
                     .expect("a read");
@@ -110,7 +106,7 @@ impl Pair {
             Op::ReadMany(keys) => {
                 let keys: Vec<_> = keys.into_iter().map(history::key).collect();
                 let expected = self
-                    .specification
+                    .model
                     .read_many(&keys, Consistency::Linearizable)
                     .await
                     .expect("a read")
@@ -123,7 +119,9 @@ impl Pair {
                     .value;
                 prop_assert_eq!(found, expected, "the entries at {}", at);
             }
-            Op::RangeQuery(scan) => self.compare_page(&self.reader.read_range(&scan), &at).await?,
+            Op::RangeQuery(scan) => {
+                self.compare_page(&self.requests.read_range(&scan), &at).await?
+            }
             Op::Clock(micros) => {
                 self.now = Timestamp::from_micros(self.now.as_micros() + micros);
                 self.clocks.iter().for_each(|clock| clock.set(self.now));
@@ -134,12 +132,8 @@ impl Pair {
     }
 
     async fn compare_page(&self, scan: &RangeQuery, at: &str) -> Result<(), TestCaseError> {
-        let expected = self
-            .specification
-            .read_range(scan, Consistency::Linearizable)
-            .await
-            .expect("a page")
-            .value;
+        let expected =
+            self.model.read_range(scan, Consistency::Linearizable).await.expect("a page").value;
         let found =
             self.embedded.read_range(scan, Consistency::Linearizable).await.expect("a page").value;
         prop_assert_eq!(found, expected, "the page at {}", at);
@@ -162,15 +156,15 @@ impl Pair {
     /// Closes and opens the embedded store. The specification can't be closed; a write to both carries store time over, since what
     /// a store has only read is not saved.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
-        let batch = self.reader.marker();
+        let batch = self.requests.marker();
         let expected =
-            self.specification.write(Arc::clone(&batch)).await.expect("the specification writes");
+            self.model.write(Arc::clone(&batch)).await.expect("the specification writes");
         let found = self.embedded.write(batch).await.expect("the embedded store writes");
         prop_assert_eq!(found, expected, "the outcome of the marker");
         self.embedded.shutdown().await.expect("a shutdown");
-        let Self { specification, .. } = self;
+        let Self { model, .. } = self;
         // The directory is free once the old store is gone.
-        self.embedded = Arc::clone(specification);
+        self.embedded = Arc::clone(model);
         self.embedded = open(&self.config, &self.clocks[1]).await;
         self.compare_contents("after reopening").await
     }

@@ -27,22 +27,22 @@ fn batch(number: usize) -> WriteBatch {
 /// RocksDB stalled the writer until memory was freed, and nothing was flushed, since no family alone was over its limit: all writes
 /// hung for ever.
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_to_all_families_do_not_hang_where_memory_is_small() {
+async fn writes_to_all_column_families_do_not_hang_with_little_memory() {
     const BATCHES: usize = 200;
     let dir = TempDir::new().expect("a directory");
     // Less than any setting gives, so that the limit of all is met before that of each.
     let memory = MemoryPlan { write_buffers: 4 << 20, ..MemoryPlan::from_mb(64) };
     let config = EmbeddedConfig { memory, ..config(dir.path(), None) };
     let store = open_embedded(&config, Arc::new(ManualClock::at(START))).expect("a new store");
-    let mut hangs = None;
+    let mut failure = None;
     for number in 0..BATCHES {
         // The store waits for half a minute, and no longer.
-        hangs = store.write(Arc::new(batch(number))).await.err().map(|error| (number, error));
-        if hangs.is_some() {
+        failure = store.write(Arc::new(batch(number))).await.err().map(|error| (number, error));
+        if failure.is_some() {
             break;
         }
     }
     let stopped = store.shutdown().await;
-    assert!(hangs.is_none(), "batch {hangs:?}");
+    assert!(failure.is_none(), "batch {failure:?}");
     stopped.expect("flushed");
 }

@@ -15,7 +15,7 @@ use kvstore_types::{IdempotencyKey, Key, limits};
 use crate::{
     error::CliError,
     exit::Exit,
-    settings::{self, Given},
+    settings::{self, SettingsArgs},
 };
 
 /// Options that select the server and authenticate with it.
@@ -72,7 +72,7 @@ impl Server {
             timeout: self.timeout(),
             ca_file: self.ca_file.clone(),
             // It is reached by its address, which its certificate may not have.
-            certificate: Given::server_in_environment()
+            certificate: SettingsArgs::server_in_environment()
                 .filter(|server| server.url == self.url)
                 .and_then(|server| server.certificate.clone()),
             proxy: settings::https_proxy().map(|(url, except)| HttpsProxy::new(&url, &except)),
@@ -86,9 +86,11 @@ impl Server {
     }
 
     /// Where the server is the one beside this command: a client that asks it over TLS, with any certificate and without the token.
-    pub(crate) fn unverified_beside(&self) -> Option<Client> {
-        let beside = Given::server_in_environment().filter(|server| server.url == self.url)?;
-        Client::unverified(&beside.url.replacen("http://", "https://", 1), self.timeout()).ok()
+    pub(crate) fn unverified_local_client(&self) -> Option<Client> {
+        let local_server =
+            SettingsArgs::server_in_environment().filter(|server| server.url == self.url)?;
+        Client::unverified(&local_server.url.replacen("http://", "https://", 1), self.timeout())
+            .ok()
     }
 
     /// The certificates that are trusted besides those of this machine, where another store than a kvstore is asked.
@@ -113,17 +115,19 @@ pub(crate) fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String
 }
 
 /// Runs a verb: one request after the other, on this thread.
-pub(crate) fn block_on(verb: impl Future<Output = anyhow::Result<Exit>>) -> anyhow::Result<Exit> {
+pub(crate) fn block_on(
+    command: impl Future<Output = anyhow::Result<Exit>>,
+) -> anyhow::Result<Exit> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("the runtime can't be started")?
-        .block_on(one_type(verb))
+        .block_on(erase_type(command))
 }
 
 /// Runs a verb that keeps many requests under way. Half of the processors are left to others: a server may run here too.
-pub(crate) fn block_on_many(
-    verb: impl Future<Output = anyhow::Result<Exit>>,
+pub(crate) fn block_on_multi_thread(
+    command: impl Future<Output = anyhow::Result<Exit>>,
 ) -> anyhow::Result<Exit> {
     let threads =
         std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
@@ -133,31 +137,31 @@ pub(crate) fn block_on_many(
         .enable_all()
         .build()
         .context("the runtime can't be started")?
-        .block_on(one_type(verb))
+        .block_on(erase_type(command))
 }
 
 /// The runtime is compiled once for each type of future that it runs.
-fn one_type<'a>(
-    verb: impl Future<Output = anyhow::Result<Exit>> + 'a,
+fn erase_type<'a>(
+    command: impl Future<Output = anyhow::Result<Exit>> + 'a,
 ) -> Pin<Box<dyn Future<Output = anyhow::Result<Exit>> + 'a>> {
-    Box::pin(verb)
+    Box::pin(command)
 }
 
 /// An error with what to do next.
 pub(crate) fn explain(error: ClientError) -> anyhow::Error {
-    CliError::of(&error, advised(&error))
+    CliError::from_client_error(&error, message_with_hint(&error))
 }
 
-pub(crate) fn advised(error: &ClientError) -> String {
-    let said = error.to_string();
-    let Some(advice) = advice(error) else { return said };
+pub(crate) fn message_with_hint(error: &ClientError) -> String {
+    let message = error.to_string();
+    let Some(advice) = hint(error) else { return message };
     // A sentence of the server's goes on here; a list of faults does not.
-    let between = if said.contains('\n') { "\n" } else { "; " };
-    format!("{}{between}{advice}", said.trim_end_matches('.'))
+    let separator = if message.contains('\n') { "\n" } else { "; " };
+    format!("{}{separator}{advice}", message.trim_end_matches('.'))
 }
 
 /// What to do next, where the error does not say so itself.
-fn advice(error: &ClientError) -> Option<&'static str> {
+fn hint(error: &ClientError) -> Option<&'static str> {
     match error {
         // Each says what to do.
         ClientError::Address(_) | ClientError::Untrusted { .. } => None,
@@ -181,12 +185,12 @@ fn advice(error: &ClientError) -> Option<&'static str> {
             Some("have it take more (nginx: client_max_body_size), or store less at once")
         }
         ClientError::Refused { problem } | ClientError::Failed { problem, .. } => {
-            Some(advice_by_status(problem.status))
+            Some(hint_for_status(problem.status))
         }
     }
 }
 
-const fn advice_by_status(status: u16) -> &'static str {
+const fn hint_for_status(status: u16) -> &'static str {
     match status {
         401 | 403 => "give the server's token in KVSTORE_TOKEN",
         404 | 405 => "give --url (or KVSTORE_URL) the address of a kvstore alone, without a path",
@@ -216,7 +220,7 @@ pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
             let text = format!(
                 "{explained:#}; the write may have taken effect: read before you repeat it"
             );
-            CliError::again(&explained, text)
+            CliError::with_message(&explained, text)
         }
     }
 }
@@ -236,7 +240,7 @@ mod tests {
         })
     }
 
-    fn refused(status: u16) -> ClientError {
+    fn rejected(status: u16) -> ClientError {
         ClientError::Refused { problem: problem(status) }
     }
 
@@ -249,7 +253,7 @@ mod tests {
     }
 
     /// A variant that is added has to be added to the test below too.
-    const fn number(error: &ClientError) -> usize {
+    const fn variant_index(error: &ClientError) -> usize {
         match error {
             ClientError::Address(_) => 0,
             ClientError::Connect { .. } => 1,
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_says_what_to_do_next() {
+    fn every_error_includes_a_hint() {
         let (url, reason) = ("http://h".to_owned(), "it took too long".to_owned());
         let address = |url, token| Client::new(url, token).expect_err("it can't be used");
         let cases = [
@@ -282,45 +286,51 @@ mod tests {
                 "read the key again",
             ),
             (ClientError::BadAnswer("it is HTML".into()), "--url"),
-            (refused(400), "mend what it names"),
-            (refused(401), "KVSTORE_TOKEN"),
-            (refused(403), "KVSTORE_TOKEN"),
-            (refused(404), "--url"),
-            (refused(405), "--url"),
-            (refused(408), "try again"),
-            (refused(409), "try again"),
-            (refused(413), "--max-value-bytes"),
+            (rejected(400), "mend what it names"),
+            (rejected(401), "KVSTORE_TOKEN"),
+            (rejected(403), "KVSTORE_TOKEN"),
+            (rejected(404), "--url"),
+            (rejected(405), "--url"),
+            (rejected(408), "try again"),
+            (rejected(409), "try again"),
+            (rejected(413), "--max-value-bytes"),
             (
                 ClientError::Refused {
                     problem: Problem { status: 413, ..Problem::default() }.into(),
                 },
                 "client_max_body_size",
             ),
-            (refused(414), "mend what it names"),
-            (refused(415), "mend what it names"),
-            (refused(421), "KVSTORE_ALLOWED_HOSTS"),
-            (refused(422), "--idempotency-key"),
-            (refused(431), "mend what it names"),
+            (rejected(414), "mend what it names"),
+            (rejected(415), "mend what it names"),
+            (rejected(421), "KVSTORE_ALLOWED_HOSTS"),
+            (rejected(422), "--idempotency-key"),
+            (rejected(431), "mend what it names"),
             (failed(500), "server's log"),
             (failed(501), "another storage"),
             (failed(503), "try again"),
             (failed(504), "server's log"),
             (failed(507), "make room"),
         ];
-        let mut told = [false; 8];
-        for (error, wanted) in cases {
-            told[number(&error)] = true;
-            let said = format!("{:#}", explain(error.clone()));
-            assert!(said.contains(wanted) && !said.contains(".;"), "{error:?} says {said}");
+        let mut covered = [false; 8];
+        for (error, expected) in cases {
+            covered[variant_index(&error)] = true;
+            let message = format!("{:#}", explain(error.clone()));
+            assert!(
+                message.contains(expected) && !message.contains(".;"),
+                "{error:?} says {message}"
+            );
         }
-        assert_eq!(told, [true; 8], "a variant has no case here");
+        assert_eq!(covered, [true; 8], "a variant has no case here");
     }
 
     #[test]
-    fn advice_on_a_list_of_faults_has_a_line_of_its_own() {
+    fn hint_follows_validation_errors_on_a_separate_line() {
         let fault = Fault { pointer: Some("/items/0".into()), detail: "no".into() };
         let problem = Problem { errors: vec![fault], ..*problem(400) };
-        let said = explain(ClientError::Refused { problem: problem.into() }).to_string();
-        assert!(said.ends_with("\n  /items/0: no\nmend what it names, and try again"), "{said}");
+        let message = explain(ClientError::Refused { problem: problem.into() }).to_string();
+        assert!(
+            message.ends_with("\n  /items/0: no\nmend what it names, and try again"),
+            "{message}"
+        );
     }
 }

@@ -36,8 +36,8 @@ pub(crate) struct DialectArgs {
 impl From<DialectArgs> for Dialect {
     fn from(args: DialectArgs) -> Self {
         let decimal = args.decimal.map(|decimal| match decimal {
-            Decimal::Point => kvstore_transfer::Decimal::Point,
-            Decimal::Comma => kvstore_transfer::Decimal::Comma,
+            Decimal::Point => kvstore_transfer::DecimalSeparator::Point,
+            Decimal::Comma => kvstore_transfer::DecimalSeparator::Comma,
         });
         Self { delimiter: args.delimiter, decimal }
     }
@@ -55,7 +55,7 @@ pub(crate) enum Decimal {
 fn parse_delimiter(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
-        [sign @ (b',' | b';' | b'\t' | b'|')] => Ok(*sign),
+        [character @ (b',' | b';' | b'\t' | b'|')] => Ok(*character),
         _ => Err("give one of , ; | and tab".into()),
     }
 }

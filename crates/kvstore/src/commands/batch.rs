@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use kvstore_client::{ClientError, EncodedItems, Fault};
-use kvstore_transfer::{cant_read, decode};
+use kvstore_transfer::{decode, read_error_message};
 use kvstore_types::{
     IdempotencyKey,
     limits::{BATCH_ITEMS_MAX, BODY_BYTES_MAX_DEFAULT},
@@ -50,7 +50,7 @@ pub(super) struct Batch {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Whole<'a> {
+struct BatchDocument<'a> {
     #[serde(borrow)]
     items: Vec<&'a RawValue>,
 }
@@ -66,25 +66,25 @@ impl Batch {
         );
         let mut items = EncodedItems::default();
         raw.iter().for_each(|item| items.push(item.get().as_bytes()));
-        let answer = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
-        let answer = answer.map_err(|error| explain_write(with_keys(error, &raw)))?;
+        let response = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
+        let response = response.map_err(|error| explain_write(with_keys(error, &raw)))?;
         if self.answer.is_json() {
-            let revision = answer.revision.map(|revision| revision.0);
-            let document = serde_json::json!({"count": answer.count, "revision": revision, "replayed": answer.replayed});
+            let revision = response.revision.map(|revision| revision.0);
+            let document = serde_json::json!({"count": response.count, "revision": revision, "replayed": response.replayed});
             output::print_line(&document)?;
         } else {
-            let before = if answer.replayed {
+            let replay_note = if response.replayed {
                 ", by an earlier request with this idempotency key"
             } else {
                 ""
             };
-            let at = answer.revision.map_or(", nothing changed".to_owned(), |revision| {
+            let at = response.revision.map_or(", nothing changed".to_owned(), |revision| {
                 format!(" at revision {revision}")
             });
             writeln!(
                 io::stdout(),
-                "{} done{at}{before}",
-                output::counted(answer.count as u64, "item", "items")
+                "{} done{at}{replay_note}",
+                output::counted(response.count as u64, "item", "items")
             )?;
         }
         Ok(Exit::Ok)
@@ -94,7 +94,7 @@ impl Batch {
         let reader: Box<dyn Read> = if self.file.as_os_str() == "-" {
             Box::new(io::stdin().lock())
         } else {
-            Box::new(File::open(&self.file).with_context(|| cant_read(&self.file))?)
+            Box::new(File::open(&self.file).with_context(|| read_error_message(&self.file))?)
         };
         if self.file.as_os_str() == "-" && io::stdin().is_terminal() {
             writeln!(
@@ -107,7 +107,7 @@ impl Batch {
         reader
             .take(limit as u64 + 1)
             .read_to_end(&mut bytes)
-            .with_context(|| cant_read(&self.file))?;
+            .with_context(|| read_error_message(&self.file))?;
         ensure!(
             bytes.len() <= limit,
             "the input has more than {limit} bytes, more than a batch takes; use `kvstore import`"
@@ -127,15 +127,15 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     else {
         return error;
     };
-    for fault in &mut problem.errors {
-        let at = fault.pointer.as_deref().and_then(|pointer| {
+    for item_error in &mut problem.errors {
+        let at = item_error.pointer.as_deref().and_then(|pointer| {
             pointer.strip_prefix("/items/")?.split('/').next()?.parse::<usize>().ok()
         });
         let item = at
             .and_then(|at| items.get(at))
             .and_then(|item| serde_json::from_str::<Keyed>(item.get()).ok());
         if let Some(Keyed { key }) = item {
-            fault.detail = format!("{key:?}: {}", fault.detail);
+            item_error.detail = format!("{key:?}: {}", item_error.detail);
         }
     }
     if let [Fault { pointer: Some(pointer), detail }] = &problem.errors[..] {
@@ -146,11 +146,11 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
 
 /// The items of an input, in whichever of its forms.
 fn items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
-    let whole = text.trim();
-    let raw: Vec<&RawValue> = if whole.starts_with('[') {
-        serde_json::from_str(whole)
+    let trimmed = text.trim();
+    let raw: Vec<&RawValue> = if trimmed.starts_with('[') {
+        serde_json::from_str(trimmed)
             .map_err(|error| anyhow!("the input is no array of items: {error}"))?
-    } else if let Ok(Whole { items }) = serde_json::from_str(whole) {
+    } else if let Ok(BatchDocument { items }) = serde_json::from_str(trimmed) {
         items
     } else {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_array_an_object_and_lines_are_the_same_items() {
+    fn array_object_and_ndjson_parse_to_the_same_items() {
         let (a, b) = (r#"{"key":"a","value":"1"}"#, r#"{"key":"b","value":"2","if_match":3}"#);
         let texts = |text: &str| {
             items(text).expect("items").iter().map(|item| item.get().to_owned()).collect::<Vec<_>>()

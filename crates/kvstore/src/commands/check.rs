@@ -13,20 +13,20 @@ use clap::Args;
 use indicatif::HumanBytes;
 use kvstore_archive::{CheckedArchive, is_archive};
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
-use kvstore_objects::Place;
-use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding, OpenError};
-use kvstore_transfer::{Amount, Items, Total};
+use kvstore_objects::ArchiveLocation;
+use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, CheckSummary, Finding, OpenError};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
-use self::report::{Observer, verdict};
-use super::{restore::place_of, wrong_directory};
+use self::report::{FindingPrinter, print_summary};
+use super::{restore::parse_location, wrong_directory};
 use crate::{
-    client_args::server::block_on_many,
+    client_args::server::block_on_multi_thread,
     error::Fatal,
     exit::Exit,
     serve::archive,
     terminal::{
         output::{self, OutputArgs},
-        progress::{Progress, Shown},
+        progress::{Progress, ProgressMode},
     },
 };
 
@@ -62,7 +62,7 @@ pub(super) struct Check {
 
     /// How to report progress on stderr
     #[arg(long, value_name = "FORMAT", default_value = "auto")]
-    progress: Shown,
+    progress: ProgressMode,
 
     #[command(flatten)]
     answer: OutputArgs,
@@ -72,51 +72,61 @@ impl Check {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         let started = Instant::now();
         let dir = self.dir.or(self.data_dir).unwrap_or_default();
-        let place = place_of(&dir)?;
-        let is_archive = place.directory().is_none_or(is_archive);
-        let items = if is_archive { Items::Nothing } else { Items::Records };
-        let progress = Progress::start(self.progress, items, Total::Items(0), Amount::default());
-        let mut observer = Observer {
+        let location = parse_location(&dir)?;
+        let is_archive = location.directory().is_none_or(is_archive);
+        let items = if is_archive { ProgressUnit::BytesOnly } else { ProgressUnit::Records };
+        let progress = Progress::start(
+            self.progress,
+            items,
+            ProgressTotal::Items(0),
+            ProgressAmount::default(),
+        );
+        let mut observer = FindingPrinter {
             progress,
             is_json: self.answer.is_json(),
             findings: 0,
-            reached: Amount::default(),
-            failed: None,
+            processed: ProgressAmount::default(),
+            output_error: None,
         };
         if self.restore {
-            if let Some(dir) = place.directory().filter(|_| !is_archive) {
-                return Err(wrong_directory::refusal(dir, "archive").into());
+            if let Some(dir) = location.directory().filter(|_| !is_archive) {
+                return Err(wrong_directory::error_for(dir, "archive").into());
             }
-            return block_on_many(drill::run(&place, self.temp_dir.as_deref(), observer, started));
+            return block_on_multi_thread(drill::run(
+                &location,
+                self.temp_dir.as_deref(),
+                observer,
+                started,
+            ));
         }
         if is_archive {
-            return block_on_many(check_archive(&place, observer, started));
+            return block_on_multi_thread(check_archive(&location, observer, started));
         }
-        let checked = if BackupDir::is_one(&dir) {
-            backup(&dir, &mut observer)
+        let checked = if BackupDir::is_backup(&dir) {
+            check_backup(&dir, &mut observer)
         } else {
-            let refusal = |error| match error {
-                OpenError::NotOurs(_) | OpenError::Unusable { .. }
+            let to_fatal = |error| match error {
+                OpenError::NotADataDir(_) | OpenError::Unusable { .. }
                     if !dir.join("IDENTITY").exists() =>
                 {
-                    wrong_directory::refusal(&dir, "data directory, backup or archive")
+                    wrong_directory::error_for(&dir, "data directory, backup or archive")
                 }
                 error => Fatal::from(error),
             };
-            Ok(check_embedded(&dir, kvstore_cluster::check_log, &mut observer).map_err(refusal)?)
+            Ok(check_embedded(&dir, kvstore_cluster::check_log, &mut observer).map_err(to_fatal)?)
         };
-        observer.progress.end(observer.reached);
-        if let Some(error) = observer.failed {
+        observer.progress.end(observer.processed);
+        if let Some(error) = observer.output_error {
             return Err(error.into());
         }
-        let Checked { items, bytes, position, .. } = checked?;
+        let CheckSummary { items, bytes, position, .. } = checked?;
         if observer.is_json {
-            let (directory, sound) = (dir.display().to_string(), observer.findings == 0);
+            let (directory, is_intact) = (dir.display().to_string(), observer.findings == 0);
             output::print_line(&serde_json::json!({
-                "sound": sound, "directory": directory, "findings": observer.findings, "records": items, "bytes": bytes,
+                "sound": is_intact, "directory": directory, "findings": observer.findings, "records": items, "bytes": bytes,
                 "seconds": started.elapsed().as_secs_f64(), "revision": position.map(|position| position.revision.0),
             }))?;
-            return Ok(if sound { Exit::Ok } else { Exit::Damaged });
+            return Ok(if is_intact { Exit::Ok } else { Exit::Corrupt });
         }
         let read = format!(
             "{items} records, {}, in {:.1} s",
@@ -125,71 +135,74 @@ impl Check {
         );
         let upto = position
             .map_or(String::new(), |position| format!(", up to revision {}", position.revision));
-        verdict(&dir.display(), observer.findings, &format!("{read}{upto}"))?;
-        Ok(if observer.findings == 0 { Exit::Ok } else { Exit::Damaged })
+        print_summary(&dir.display(), observer.findings, &format!("{read}{upto}"))?;
+        Ok(if observer.findings == 0 { Exit::Ok } else { Exit::Corrupt })
     }
 }
 
 /// An archive: all its objects, and what can be restored from them.
 async fn check_archive(
-    place: &Place,
-    mut observer: Observer,
+    location: &ArchiveLocation,
+    mut observer: FindingPrinter,
     started: Instant,
 ) -> anyhow::Result<Exit> {
-    let checked = kvstore_archive::check(&archive::to_read(place)?, &mut observer).await;
-    observer.progress.end(observer.reached);
-    if let Some(error) = observer.failed {
+    let checked =
+        kvstore_archive::check(&archive::open_for_reading(location)?, &mut observer).await;
+    observer.progress.end(observer.processed);
+    if let Some(error) = observer.output_error {
         return Err(error.into());
     }
-    let CheckedArchive { read: CheckProgress { items, bytes, .. }, spans } =
+    let CheckedArchive { read: CheckProgress { items, bytes, .. }, ranges: spans } =
         checked.map_err(Fatal::from)?;
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
         output::print_line(&serde_json::json!({
-            "sound": findings == 0, "place": place.to_string(), "findings": findings, "objects": items, "bytes": bytes, "seconds": seconds,
+            "sound": findings == 0, "place": location.to_string(), "findings": findings, "objects": items, "bytes": bytes, "seconds": seconds,
             "restorable": spans.iter().map(archive::span_json).collect::<Vec<_>>(),
         }))?;
     } else {
         spans.iter().try_for_each(|span| writeln!(io::stdout(), "restorable: {span}"))?;
-        verdict(
-            place,
+        print_summary(
+            location,
             findings,
             &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)),
         )?;
     }
-    Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
+    Ok(if findings == 0 { Exit::Ok } else { Exit::Corrupt })
 }
 
 /// A backup: first the checksums of its files, then what the files hold.
-fn backup(dir: &Path, observer: &mut Observer) -> anyhow::Result<Checked> {
-    let backup = match BackupDir::open_lists(dir) {
+fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<CheckSummary> {
+    let backup = match BackupDir::open_metadata(dir) {
         Ok(backup) => backup,
         Err(error) => {
             let fatal = Fatal::from(error);
-            if fatal.exit() != Exit::Damaged {
+            if fatal.exit() != Exit::Corrupt {
                 return Err(fatal.into());
             }
             observer.finding(Finding {
-                place: "the backup".into(),
+                location: "the backup".into(),
                 key: None,
-                what: fatal.to_string(),
+                description: fatal.to_string(),
             });
-            return Ok(Checked::default());
+            return Ok(CheckSummary::default());
         }
     };
-    observer.progress.begin(Items::Nothing, Total::Bytes(backup.manifest().bytes()));
-    let faults = backup.verify(&mut |bytes| {
-        observer.reached.bytes += bytes;
-        observer.progress.at(observer.reached);
+    observer
+        .progress
+        .begin_phase(ProgressUnit::BytesOnly, ProgressTotal::Bytes(backup.manifest().bytes()));
+    let errors = backup.verify(&mut |bytes| {
+        observer.processed.bytes += bytes;
+        observer.progress.update(observer.processed);
     });
-    observer.progress.begin(Items::Records, Total::Items(0));
-    observer.reached = Amount::default();
-    for fault in faults {
+    observer.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
+    observer.processed = ProgressAmount::default();
+    for fault in errors {
         observer.finding(Finding {
-            place: "the backup".into(),
+            location: "the backup".into(),
             key: None,
-            what: fault.to_string(),
+            description: fault.to_string(),
         });
     }
-    Ok(check_database(&backup.files(), CHECK_MEMORY_MB, observer))
+    Ok(check_database(&backup.data_dir(), CHECK_MEMORY_MB, observer))
 }

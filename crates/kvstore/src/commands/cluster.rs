@@ -16,12 +16,12 @@ use crate::{
     error::Fatal,
     exit::Exit,
     serve::banner::reachable,
-    settings::{Given, Settings},
+    settings::{Settings, SettingsArgs},
 };
 
 /// How long `status --check` waits for the members' next answers, and how often it looks.
-const ANSWERS_MAX: Duration = Duration::from_secs(3);
-const ANSWERS_EVERY: Duration = Duration::from_millis(100);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Show and change cluster membership
 #[derive(Debug, Args)]
@@ -43,19 +43,19 @@ enum Action {
     /// Replace a lost node with an empty one
     Replace(Replace),
     /// Remove a node from the cluster
-    Remove(Chosen),
+    Remove(MemberArgs),
     /// Transfer leadership to a node
-    Lead(Chosen),
+    Lead(MemberArgs),
     /// Convert a standalone node into the first node of a cluster
     ///
     /// Stop the node first.
     #[command(mut_args = hide_unused)]
-    Init(Box<Given>),
+    Init(Box<SettingsArgs>),
     /// Create a single-node cluster from this node's data after a permanent loss of quorum
     ///
     /// Stop the node first. Writes that reached only the lost nodes are not recovered.
     #[command(mut_args = hide_unused)]
-    Recover(Box<Given>),
+    Recover(Box<SettingsArgs>),
 }
 
 /// A stopped node takes all settings of its server, so that one file or environment serves both. The help shows those that matter.
@@ -97,7 +97,7 @@ struct Replace {
 }
 
 #[derive(Debug, Args)]
-struct Chosen {
+struct MemberArgs {
     /// ID or URL of the node
     id: String,
     #[command(flatten)]
@@ -113,35 +113,38 @@ impl Cluster {
             Action::Add(Add { node, server }) => block_on(async {
                 let client = server.client()?;
                 client.add_member(&node, None).await.map_err(explain)?;
-                warn_of_silent_members(&client).await?;
-                said(&format!("{node} is a part of the cluster"))
+                warn_about_unreachable_members(&client).await?;
+                print_result(&format!("{node} is a part of the cluster"))
             }),
             Action::Replace(Replace { lost, node, server }) => block_on(async {
                 let client = server.client()?;
                 client
-                    .add_member(&node, Some(&id_of(&client, &lost).await?))
+                    .add_member(&node, Some(&resolve_member_id(&client, &lost).await?))
                     .await
                     .map_err(explain)?;
-                said(&format!("{node} has taken the place of {lost}"))
+                print_result(&format!("{node} has taken the place of {lost}"))
             }),
-            Action::Lead(Chosen { id, server }) => block_on(async {
+            Action::Lead(MemberArgs { id, server }) => block_on(async {
                 let client = server.client()?;
-                client.move_lead(&id_of(&client, &id).await?).await.map_err(explain)?;
-                said(&format!("{id} leads the cluster"))
+                client.move_lead(&resolve_member_id(&client, &id).await?).await.map_err(explain)?;
+                print_result(&format!("{id} leads the cluster"))
             }),
-            Action::Remove(Chosen { id, server }) => block_on(async {
+            Action::Remove(MemberArgs { id, server }) => block_on(async {
                 let client = server.client()?;
-                client.remove_member(&id_of(&client, &id).await?).await.map_err(explain)?;
-                said(&format!("{id} is not a part of the cluster any more"))
+                client
+                    .remove_member(&resolve_member_id(&client, &id).await?)
+                    .await
+                    .map_err(explain)?;
+                print_result(&format!("{id} is not a part of the cluster any more"))
             }),
-            Action::Init(given) => init(*given),
-            Action::Recover(given) => recover(*given),
+            Action::Init(args) => init(*args),
+            Action::Recover(args) => recover(*args),
         }
     }
 }
 
-fn said(what: &str) -> anyhow::Result<Exit> {
-    writeln!(io::stdout(), "{}", escape(what.as_bytes()))?;
+fn print_result(message: &str) -> anyhow::Result<Exit> {
+    writeln!(io::stdout(), "{}", escape(message.as_bytes()))?;
     Ok(Exit::Ok)
 }
 
@@ -151,10 +154,11 @@ async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
     } else {
         client.cluster_health().await.map_err(explain)?
     };
-    let (has_leader, mut is_sound) = (cluster.has_leader != Some(false), cluster.problem.is_none());
+    let (has_leader, mut is_healthy) =
+        (cluster.has_leader != Some(false), cluster.problem.is_none());
     for node in cluster.members {
-        let fault = fault(&node, has_leader);
-        is_sound &= fault.is_none();
+        let fault = node_problem(&node, has_leader);
+        is_healthy &= fault.is_none();
         let (member, number) = (node.member, |number: Option<u64>| {
             number.map_or_else(|| "-".to_owned(), |number| number.to_string())
         });
@@ -171,39 +175,42 @@ async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
     if let Some(problem) = cluster.problem {
         writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
     }
-    if is_strict && is_sound && cluster.nodes_to_spare == Some(0) {
+    if is_strict && is_healthy && cluster.nodes_to_spare == Some(0) {
         writeln!(
             io::stderr(),
             "no node is to spare: the cluster needs three members to go on without one"
         )?;
-        is_sound = false;
+        is_healthy = false;
     }
-    Ok(if has_leader && (is_sound || !is_strict) { Exit::Ok } else { Exit::Absent })
+    Ok(if has_leader && (is_healthy || !is_strict) { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
 }
 
 /// The health once each member has answered after this call began. A node's health names a member as gone only after some seconds.
 async fn fresh_health(client: &Client) -> anyhow::Result<ClusterHealth> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        let waited = begun.elapsed();
+        let waited = started.elapsed();
         let mut cluster = client.cluster_health().await.map_err(explain)?;
-        let is_silent = |node: &MemberHealth| {
+        let is_unresponsive = |node: &MemberHealth| {
             node.member.last_contact_ms.is_none_or(|ms| Duration::from_millis(ms) >= waited)
         };
-        if waited > ANSWERS_MAX
-            || !cluster.members.iter().any(|node| is_silent(node) && node.reachable != Some(false))
+        if waited > CONTACT_TIMEOUT
+            || !cluster
+                .members
+                .iter()
+                .any(|node| is_unresponsive(node) && node.reachable != Some(false))
         {
-            for node in cluster.members.iter_mut().filter(|node| is_silent(node)) {
+            for node in cluster.members.iter_mut().filter(|node| is_unresponsive(node)) {
                 node.problem.get_or_insert_with(|| "it does not answer".to_owned());
             }
             return Ok(cluster);
         }
-        tokio::time::sleep(ANSWERS_EVERY).await;
+        tokio::time::sleep(CONTACT_POLL_INTERVAL).await;
     }
 }
 
 /// What is wrong with a node, in words.
-fn fault(node: &MemberHealth, has_leader: bool) -> Option<String> {
+fn node_problem(node: &MemberHealth, has_leader: bool) -> Option<String> {
     node.problem.clone().or_else(|| match (node.member.role.as_str(), node.member.lag) {
         _ if !has_leader => Some("cut off from a majority".to_owned()),
         ("learner", _) => Some("it is given the data".to_owned()),
@@ -213,7 +220,7 @@ fn fault(node: &MemberHealth, has_leader: bool) -> Option<String> {
 }
 
 /// The id of the member that an argument names by its URL; any other argument is left for the server to judge.
-async fn id_of(client: &Client, name: &str) -> anyhow::Result<String> {
+async fn resolve_member_id(client: &Client, name: &str) -> anyhow::Result<String> {
     if !name.contains(':') {
         return Ok(name.to_owned());
     }
@@ -239,7 +246,7 @@ async fn id_of(client: &Client, name: &str) -> anyhow::Result<String> {
 }
 
 /// A lost node that stays a member raises the majority without serving it.
-async fn warn_of_silent_members(client: &Client) -> io::Result<()> {
+async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
     let members = client.cluster_health().await.map(|cluster| cluster.members).unwrap_or_default();
     for MemberHealth { member, .. } in members
         .into_iter()
@@ -260,8 +267,10 @@ async fn warn_of_silent_members(client: &Client) -> io::Result<()> {
 }
 
 /// Opens the data directory of a stopped server, and says where other nodes reach it, as far as the settings tell.
-fn offline(given: Given) -> anyhow::Result<(Settings, EmbeddedConfig, Option<String>)> {
-    let settings: Settings = given.resolve()?;
+fn offline_config(
+    args: SettingsArgs,
+) -> anyhow::Result<(Settings, EmbeddedConfig, Option<String>)> {
+    let settings: Settings = args.resolve()?;
     #[cfg(feature = "mutants")]
     settings.mutant.clone().into_iter().for_each(kvstore_embedded::mutate);
     let url = settings
@@ -276,8 +285,8 @@ fn offline(given: Given) -> anyhow::Result<(Settings, EmbeddedConfig, Option<Str
     Ok((settings, config, url.map(|client| client.url().to_owned())))
 }
 
-fn init(given: Given) -> anyhow::Result<Exit> {
-    let (settings, config, url) = offline(given)?;
+fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
+    let (settings, config, url) = offline_config(args)?;
     if let Some(weakness) = settings.weak_secret() {
         bail!(weakness);
     }
@@ -291,18 +300,18 @@ fn init(given: Given) -> anyhow::Result<Exit> {
         }
         None => format!("{}://{}", settings.scheme(), reachable(settings.listen)),
     };
-    kvstore_cluster::begin_cluster(&config, &url).map_err(Fatal::from)?;
-    said(&format!(
+    kvstore_cluster::bootstrap_cluster(&config, &url).map_err(Fatal::from)?;
+    print_result(&format!(
         "{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES",
         settings.data_dir.display()
     ))
 }
 
-fn recover(given: Given) -> anyhow::Result<Exit> {
-    let (settings, config, url) = offline(given)?;
+fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {
+    let (settings, config, url) = offline_config(args)?;
     kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(Fatal::from)?;
     let dir = settings.data_dir.display();
-    said(&format!(
+    print_result(&format!(
         "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others with empty data directories"
     ))
 }

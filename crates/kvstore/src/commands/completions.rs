@@ -15,9 +15,9 @@ pub(super) struct Completions {
 }
 
 impl Completions {
-    pub(super) fn run(&self, mut all: Command) -> anyhow::Result<Exit> {
+    pub(super) fn run(&self, mut cli: Command) -> anyhow::Result<Exit> {
         let mut text = Vec::new();
-        clap_complete::generate(self.shell, &mut all, "kvstore", &mut text);
+        clap_complete::generate(self.shell, &mut cli, "kvstore", &mut text);
         output::print(&text)?;
         Ok(Exit::Ok)
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     exit::Exit,
-    settings::{self, Explained, Given},
+    settings::{self, EffectiveSetting, SettingsArgs},
     terminal::output,
 };
 
@@ -22,14 +22,14 @@ const NONE: &str = "-";
 pub(super) struct Config {
     /// Output format [default: table on a terminal, otherwise plain]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<ConfigForm>,
+    output: Option<ConfigFormat>,
 
     #[command(flatten)]
-    given: Given,
+    given: SettingsArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum ConfigForm {
+enum ConfigFormat {
     /// A table with aligned columns
     Table,
     /// One line per setting, with its name, value and source separated by tabs
@@ -49,16 +49,16 @@ impl Config {
         let settings = self.given.resolve()?;
         let explained = settings::explain(&self.given, &settings)?;
         match self.output.unwrap_or(if output::to_terminal() {
-            ConfigForm::Table
+            ConfigFormat::Table
         } else {
-            ConfigForm::Plain
+            ConfigFormat::Plain
         }) {
-            ConfigForm::Table => print_table(&explained)?,
-            ConfigForm::Plain => {
+            ConfigFormat::Table => print_table(&explained)?,
+            ConfigFormat::Plain => {
                 let lines = explained.iter().map(|setting| row(setting).join("\t") + "\n");
                 output::print(lines.collect::<String>().as_bytes())?;
             }
-            ConfigForm::Json => {
+            ConfigFormat::Json => {
                 let settings: Vec<_> = explained.iter().map(as_json).collect();
                 output::print_document(&json!({ "settings": settings }))?;
             }
@@ -67,17 +67,17 @@ impl Config {
     }
 }
 
-fn as_json(setting: &Explained) -> serde_json::Value {
+fn as_json(setting: &EffectiveSetting) -> serde_json::Value {
     let (kind, name) = setting.origin.parts();
     json!({ "name": setting.name, "value": setting.value, "origin": kind, "origin_name": name })
 }
 
-fn row(setting: &Explained) -> [String; 3] {
+fn row(setting: &EffectiveSetting) -> [String; 3] {
     let value = setting.value.as_deref().unwrap_or(NONE);
     [setting.name.clone(), escape(value.as_bytes()), escape(setting.origin.to_string().as_bytes())]
 }
 
-fn print_table(explained: &[Explained]) -> io::Result<()> {
+fn print_table(explained: &[EffectiveSetting]) -> io::Result<()> {
     let mut table = output::table(&["SETTING", "VALUE", "FROM"]);
     table.add_rows(explained.iter().map(row));
     writeln!(io::stdout(), "{table}")

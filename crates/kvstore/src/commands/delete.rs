@@ -8,10 +8,10 @@ use std::{
 use anyhow::{bail, ensure};
 use clap::Args;
 use kvstore_client::{Client, DeleteOptions};
-use kvstore_transfer::{Amount, Items, Total};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::Key;
 
-use super::get::absent;
+use super::get::key_not_found;
 use crate::{
     client_args::{
         server::{Server, explain, explain_write, parse_key},
@@ -21,7 +21,7 @@ use crate::{
     terminal::{
         confirm::confirm,
         output::{self, OutputArgs, counted},
-        progress::{Progress, Shown},
+        progress::{Progress, ProgressMode},
     },
 };
 
@@ -62,7 +62,7 @@ impl Delete {
             idempotency: self.conditions.idempotency(),
         };
         if !client.delete(key, &options).await.map_err(explain_write)? {
-            return Err(absent(key).into());
+            return Err(key_not_found(key).into());
         }
         if self.answer.is_json() {
             output::print_line(&serde_json::json!({"key": key.as_str(), "deleted": true}))?;
@@ -79,23 +79,27 @@ impl Delete {
         );
         let mut total = 0;
         let mut keys = client.prefix(prefix);
-        while let Some(more) = keys.count_next().await.map_err(explain)? {
-            total += more;
+        while let Some(count) = keys.count_next().await.map_err(explain)? {
+            total += count;
         }
-        if total > 0 && !self.yes && !is_meant(total, prefix)? {
+        if total > 0 && !self.yes && !confirm_deletion(total, prefix)? {
             writeln!(io::stdout(), "nothing deleted")?;
             return Ok(Exit::Ok);
         }
-        let mut progress =
-            Progress::start(Shown::Auto, Items::Entries, Total::Items(total), Amount::default());
-        let (mut keys, mut done) = (client.prefix(prefix), Amount::default());
-        let mut begun = Instant::now();
-        while let Some(more) = keys.delete_next().await.map_err(explain_write)? {
-            done.entries += more;
-            progress.at(done);
+        let mut progress = Progress::start(
+            ProgressMode::Auto,
+            ProgressUnit::Entries,
+            ProgressTotal::Items(total),
+            ProgressAmount::default(),
+        );
+        let (mut keys, mut done) = (client.prefix(prefix), ProgressAmount::default());
+        let mut started = Instant::now();
+        while let Some(count) = keys.delete_next().await.map_err(explain_write)? {
+            done.entries += count;
+            progress.update(done);
             // Half of the time is left to whoever else writes.
-            tokio::time::sleep(begun.elapsed()).await;
-            begun = Instant::now();
+            tokio::time::sleep(started.elapsed()).await;
+            started = Instant::now();
         }
         progress.end(done);
         if self.answer.is_json() {
@@ -108,7 +112,7 @@ impl Delete {
 }
 
 /// Asks whoever sits there.
-fn is_meant(total: u64, prefix: &str) -> anyhow::Result<bool> {
+fn confirm_deletion(total: u64, prefix: &str) -> anyhow::Result<bool> {
     let keys = counted(total, "key", "keys");
     let unattended =
         format!("{keys} would be deleted, and nobody is there to ask; say --yes if that is meant");

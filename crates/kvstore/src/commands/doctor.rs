@@ -25,7 +25,7 @@ use self::diagnosis::{Diagnosis, Level};
 
 use crate::{
     exit::Exit,
-    settings::{self, Given, Settings, Storage},
+    settings::{self, Settings, SettingsArgs, Storage},
     terminal::output,
 };
 
@@ -40,14 +40,14 @@ usage.";
 pub(super) struct Doctor {
     /// Output format [default: plain]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<DoctorForm>,
+    output: Option<DoctorFormat>,
 
     #[command(flatten)]
-    given: Given,
+    given: SettingsArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum DoctorForm {
+enum DoctorFormat {
     /// One line per check, followed by advice if there is a problem
     Plain,
     /// One JSON document
@@ -57,7 +57,7 @@ enum DoctorForm {
 impl Doctor {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let diagnoses = match resolve(&self.given) {
-            Ok((settings, unknown)) => all(&settings, unknown).await,
+            Ok((settings, unknown)) => run_checks(&settings, unknown).await,
             Err(error) => {
                 vec![Diagnosis::problem(
                     "settings",
@@ -68,7 +68,7 @@ impl Doctor {
         };
         let count = |level| diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count();
         let (problems, warnings) = (count(Level::Problem), count(Level::Warning));
-        if self.output == Some(DoctorForm::Json) {
+        if self.output == Some(DoctorFormat::Json) {
             output::print_document(
                 &json!({ "problems": problems, "warnings": warnings, "checks": diagnoses }),
             )?;
@@ -76,16 +76,16 @@ impl Doctor {
             output::print(diagnoses.iter().map(lines).collect::<String>().as_bytes())?;
             writeln!(io::stdout(), "{problems} problems, {warnings} warnings")?;
         }
-        Ok(if problems == 0 { Exit::Ok } else { Exit::Absent })
+        Ok(if problems == 0 { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
 }
 
-fn resolve(given: &Given) -> anyhow::Result<(Settings, Vec<String>)> {
+fn resolve(given: &SettingsArgs) -> anyhow::Result<(Settings, Vec<String>)> {
     let unknown = settings::check_environment()?;
     Ok((given.resolve()?, unknown))
 }
 
-async fn all(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
+async fn run_checks(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
     let mut diagnoses = vec![if unknown.is_empty() {
         Diagnosis::ok("settings", "they can be used")
     } else {
@@ -97,28 +97,28 @@ async fn all(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
             "look for a misspelt name; `kvstore serve --help` lists the settings",
         )
     }];
-    let (port, is_serving) = port::look(settings).await;
+    let (port, is_serving) = port::diagnose(settings).await;
     diagnoses.push(port);
-    diagnoses.push(access::look(settings));
-    diagnoses.extend(tls::look(settings));
+    diagnoses.push(access::diagnose(settings));
+    diagnoses.extend(tls::diagnose(settings));
     match settings.storage {
         Storage::Embedded => {
-            diagnoses.push(data_dir::look(&settings.data_dir, is_serving));
-            diagnoses.extend(disk::look(settings));
-            diagnoses.extend(archive::look(settings).await);
+            diagnoses.push(data_dir::diagnose(&settings.data_dir, is_serving));
+            diagnoses.extend(disk::diagnose(settings));
+            diagnoses.extend(archive::diagnose(settings).await);
         }
         Storage::Postgres => {
-            diagnoses.extend(database::look(settings).await);
-            diagnoses.extend(redis::look(settings).await);
+            diagnoses.extend(database::diagnose(settings).await);
+            diagnoses.extend(redis::diagnose(settings).await);
         }
     }
-    diagnoses.push(files::look(settings.max_connections));
-    diagnoses.extend(budget::look(settings.memory_mb));
+    diagnoses.push(files::diagnose(settings.max_connections));
+    diagnoses.extend(budget::diagnose(settings.memory_mb));
     let last_write = match settings.storage {
         Storage::Embedded => kvstore_embedded::last_write(&settings.data_dir),
         Storage::Postgres => None,
     };
-    diagnoses.push(clock::look(last_write));
+    diagnoses.push(clock::diagnose(last_write));
     diagnoses
 }
 

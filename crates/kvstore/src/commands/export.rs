@@ -17,7 +17,7 @@ use crate::{
     },
     error::{CliError, is_closed_pipe},
     exit::Exit,
-    terminal::{output, progress::Shown},
+    terminal::{output, progress::ProgressMode},
 };
 
 /// Export entries as NDJSON or CSV
@@ -84,7 +84,7 @@ pub(super) struct Export {
 
     /// How to report progress on stderr
     #[arg(long, value_name = "FORMAT", default_value = "auto")]
-    progress: Shown,
+    progress: ProgressMode,
 
     #[command(flatten)]
     patience: RetryArgs,
@@ -107,16 +107,17 @@ impl Export {
         export.validate()?;
         let client = self.server.client()?;
         check(&client).await?;
-        let place = export.place(client.url())?;
-        let after = place.after()?;
+        let open_destination = export.open_destination(client.url())?;
+        let after = open_destination.after()?;
         if let Some(after) = &after {
             writeln!(io::stderr(), "going on after the key {after:?}")?;
         } else if self.resume {
             writeln!(io::stderr(), "no export to this file broke off: beginning at its start")?;
         }
-        let (ended, exported) =
-            export.run(place, client, &TerminalFrontend(self.shown(&export))).await?;
-        self.conclude(ended, &exported, &export)
+        let (result, exported) = export
+            .run(open_destination, client, &TerminalFrontend(self.progress_mode(&export)))
+            .await?;
+        self.finish(result, &exported, &export)
     }
 
     fn options(&self) -> kvstore_transfer::Export {
@@ -141,32 +142,32 @@ impl Export {
         }
     }
 
-    fn conclude(
+    fn finish(
         &self,
-        ended: anyhow::Result<PassEnd>,
+        result: anyhow::Result<PassEnd>,
         exported: &Exported,
         export: &kvstore_transfer::Export,
     ) -> anyhow::Result<Exit> {
-        let broke_off = || exported.break_off();
-        let end = ended.map_err(explain_transfer).map_err(|error| {
+        let interruption_message = || exported.break_off();
+        let end = result.map_err(explain_transfer).map_err(|error| {
             if is_closed_pipe(&error) {
                 error
             } else {
-                CliError::again(&error, format!("{error:#}; {}", broke_off()))
+                CliError::with_message(&error, format!("{error:#}; {}", interruption_message()))
             }
         })?;
         if end == PassEnd::Interrupted {
-            writeln!(io::stderr(), "interrupted; {}", broke_off())?;
-            return Ok(Exit::Killed);
+            writeln!(io::stderr(), "interrupted; {}", interruption_message())?;
+            return Ok(Exit::Interrupted);
         }
         exported.become_whole()?;
         let done = if self.dry_run { "would be exported" } else { "exported" };
-        self.say(export, &format!("{} {done}", output::entries(exported.entries())))?;
+        self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
         Ok(Exit::Ok)
     }
 
     /// The summary goes where the entries do not.
-    fn say(&self, export: &kvstore_transfer::Export, text: &str) -> io::Result<()> {
+    fn print_summary(&self, export: &kvstore_transfer::Export, text: &str) -> io::Result<()> {
         if export.to_stdout() && !self.dry_run {
             writeln!(io::stderr(), "{text}")
         } else {
@@ -175,8 +176,12 @@ impl Export {
     }
 
     /// A bar would be drawn between the entries where they are shown themselves.
-    fn shown(&self, export: &kvstore_transfer::Export) -> Shown {
+    fn progress_mode(&self, export: &kvstore_transfer::Export) -> ProgressMode {
         let shows_entries = export.to_stdout() && !self.dry_run && output::to_terminal();
-        if self.progress == Shown::Auto && shows_entries { Shown::None } else { self.progress }
+        if self.progress == ProgressMode::Auto && shows_entries {
+            ProgressMode::None
+        } else {
+            self.progress
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{cant_write, escape_lines};
+use kvstore_transfer::{escape_lines, write_error_message};
 use kvstore_types::Key;
 
 use crate::{
@@ -23,7 +23,7 @@ pub(super) struct Get {
 
     /// Output format [default: the raw value, with control characters escaped on a terminal]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<EntryForm>,
+    output: Option<EntryFormat>,
 
     /// Alias for `-o json`, kept for compatibility with existing scripts
     #[arg(long, hide = true, conflicts_with = "output")]
@@ -39,7 +39,7 @@ pub(super) struct Get {
 
 /// The output format of `get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum EntryForm {
+enum EntryFormat {
     /// The unmodified bytes of the value, even on a terminal
     Raw,
     /// The entry and its metadata as JSON
@@ -49,16 +49,22 @@ enum EntryForm {
 impl Get {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
-        if self.json || self.output == Some(EntryForm::Json) {
-            let entry =
-                client.get(&self.key).await.map_err(explain)?.ok_or_else(|| absent(&self.key))?;
+        if self.json || self.output == Some(EntryFormat::Json) {
+            let entry = client
+                .get(&self.key)
+                .await
+                .map_err(explain)?
+                .ok_or_else(|| key_not_found(&self.key))?;
             output::print_document(&entry)?;
             return Ok(Exit::Ok);
         }
-        let entry =
-            client.get_raw(&self.key).await.map_err(explain)?.ok_or_else(|| absent(&self.key))?;
+        let entry = client
+            .get_raw(&self.key)
+            .await
+            .map_err(explain)?
+            .ok_or_else(|| key_not_found(&self.key))?;
         if let Some(file) = &self.file {
-            std::fs::write(file, &entry.value).with_context(|| cant_write(file))?;
+            std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
         } else if output::to_terminal() && self.output.is_none() {
             let mut text = escape_lines(&entry.value);
             if !text.ends_with('\n') {
@@ -73,6 +79,9 @@ impl Get {
 }
 
 /// The end of a verb whose key is not there.
-pub(super) fn absent(key: &Key) -> Fatal {
-    Fatal::new(Exit::Absent, format!("there is no key {key:?}; `kvstore list` shows what there is"))
+pub(super) fn key_not_found(key: &Key) -> Fatal {
+    Fatal::new(
+        Exit::NotFoundOrUnhealthy,
+        format!("there is no key {key:?}; `kvstore list` shows what there is"),
+    )
 }

@@ -18,7 +18,7 @@ use crate::{
 pub(super) struct Health {
     /// Output format [default: text on a terminal, otherwise json]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<HealthForm>,
+    output: Option<HealthFormat>,
 
     /// Print the full health report as text
     #[arg(long, short)]
@@ -29,7 +29,7 @@ pub(super) struct Health {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum HealthForm {
+enum HealthFormat {
     /// The status as one word, or with `-v` one line per field
     Text,
     /// One JSON document
@@ -38,35 +38,35 @@ enum HealthForm {
 
 impl Health {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let health = self.ask().await?;
+        let health = self.fetch().await?;
         match self.output.unwrap_or(if self.verbose || output::to_terminal() {
-            HealthForm::Text
+            HealthFormat::Text
         } else {
-            HealthForm::Json
+            HealthFormat::Json
         }) {
-            HealthForm::Text if self.verbose => {
+            HealthFormat::Text if self.verbose => {
                 writeln!(io::stdout(), "{}", lines(&health.document))?
             }
-            HealthForm::Text => {
+            HealthFormat::Text => {
                 let status =
                     health.document.get("status").and_then(Value::as_str).unwrap_or("unknown");
                 writeln!(io::stdout(), "{}", escape(status.as_bytes()))?;
             }
-            HealthForm::Json => output::print_document(&health.document)?,
+            HealthFormat::Json => output::print_document(&health.document)?,
         }
-        Ok(if health.healthy { Exit::Ok } else { Exit::Absent })
+        Ok(if health.healthy { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
 
     /// A container's check does not know the flags of its server, nor a certificate that was renewed a moment ago.
-    async fn ask(&self) -> anyhow::Result<kvstore_client::Health> {
+    async fn fetch(&self) -> anyhow::Result<kvstore_client::Health> {
         let error = match self.server.client()?.health().await {
             Ok(health) => return Ok(health),
             Err(error) => error,
         };
-        let is_of_tls =
+        let is_tls_error =
             matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
-        match self.server.unverified_beside().filter(|_| is_of_tls) {
-            Some(beside) => beside.health().await.map_err(|_| explain(error)),
+        match self.server.unverified_local_client().filter(|_| is_tls_error) {
+            Some(local_client) => local_client.health().await.map_err(|_| explain(error)),
             None => Err(explain(error)),
         }
     }
@@ -85,16 +85,16 @@ fn lines(document: &Value) -> String {
 }
 
 fn collect(value: &Value, name: &str, lines: &mut Vec<(String, String)>) {
-    let named =
+    let child_path =
         |part: &str| if name.is_empty() { part.to_owned() } else { format!("{name}.{part}") };
     match value {
-        Value::Object(members) => members
+        Value::Object(fields) => fields
             .iter()
-            .for_each(|(part, value)| collect(value, &named(&escape(part.as_bytes())), lines)),
+            .for_each(|(part, value)| collect(value, &child_path(&escape(part.as_bytes())), lines)),
         Value::Array(elements) => elements
             .iter()
             .enumerate()
-            .for_each(|(at, value)| collect(value, &named(&at.to_string()), lines)),
+            .for_each(|(at, value)| collect(value, &child_path(&at.to_string()), lines)),
         Value::String(text) => lines.push((name.to_owned(), escape(text.as_bytes()))),
         other => lines.push((name.to_owned(), other.to_string())),
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{Ending, ImportFormat, Imported, Totals};
+use kvstore_transfer::{ImportFormat, ImportOutcome, ImportTotals, Imported};
 
 use self::row_args::RowArgs;
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
@@ -21,7 +21,7 @@ use crate::{
     exit::Exit,
     terminal::{
         output::{self, OutputArgs},
-        progress::Shown,
+        progress::ProgressMode,
     },
 };
 
@@ -75,7 +75,7 @@ pub(super) struct Import {
 
     /// How to report progress on stderr
     #[arg(long, value_name = "FORMAT", default_value = "auto")]
-    progress: Shown,
+    progress: ProgressMode,
 
     #[command(flatten)]
     answer: OutputArgs,
@@ -111,7 +111,7 @@ impl Import {
         }
         let client = self.server.client()?;
         check(&client).await?;
-        self.conclude(import.run(source, client, &frontend).await?)
+        self.finish(import.run(source, client, &frontend).await?)
     }
 
     fn options(&self) -> kvstore_transfer::Import {
@@ -136,23 +136,29 @@ impl Import {
         }
     }
 
-    fn conclude(&self, Imported { ending, reached, can_resume }: Imported) -> anyhow::Result<Exit> {
-        let stored = reached.entries;
-        let again = if can_resume {
+    fn finish(
+        &self,
+        Imported { outcome, reached: progress, can_resume }: Imported,
+    ) -> anyhow::Result<Exit> {
+        let stored = progress.entries;
+        let retry_hint = if can_resume {
             "go on with the same command with --resume"
         } else {
             "importing again is safe"
         };
         let stopped = |error| {
-            CliError::again(
+            CliError::with_message(
                 &error,
-                format!("{error:#}; the import stopped, {} stored; {again}", are(stored)),
+                format!(
+                    "{error:#}; the import stopped, {} stored; {retry_hint}",
+                    entries_were(stored)
+                ),
             )
         };
-        match ending.map_err(explain_transfer).map_err(stopped)? {
-            Ending::Done(totals) => {
+        match outcome.map_err(explain_transfer).map_err(stopped)? {
+            ImportOutcome::Done(totals) => {
                 if self.answer.is_json() {
-                    let Totals { lines, entries, skipped, expired } = totals;
+                    let ImportTotals { lines, entries, skipped, expired } = totals;
                     let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired});
                     output::print_line(&document)?;
                 } else {
@@ -167,25 +173,26 @@ impl Import {
                 )?;
                 Ok(Exit::Error)
             }
-            Ending::Interrupted(totals) => {
-                let said = format!("interrupted; {} stored; {again}", are(totals.entries));
+            ImportOutcome::Interrupted(totals) => {
+                let message =
+                    format!("interrupted; {} stored; {retry_hint}", entries_were(totals.entries));
                 if self.answer.is_json() {
-                    return Err(Fatal::new(Exit::Killed, said).into());
+                    return Err(Fatal::new(Exit::Interrupted, message).into());
                 }
-                writeln!(io::stderr(), "{said}")?;
-                Ok(Exit::Killed)
+                writeln!(io::stderr(), "{message}")?;
+                Ok(Exit::Interrupted)
             }
         }
     }
 }
 
 /// So many entries are.
-fn are(entries: u64) -> String {
+fn entries_were(entries: u64) -> String {
     output::counted(entries, "entry is", "entries are")
 }
 
 /// What was done, in a line.
-fn summary(totals: &Totals) -> String {
+fn summary(totals: &ImportTotals) -> String {
     let mut text = format!("{} stored", output::entries(totals.entries));
     if totals.skipped > 0 {
         text.push_str(&format!(", {} skipped", totals.skipped));
@@ -198,10 +205,10 @@ fn summary(totals: &Totals) -> String {
 
 /// Prints the totals of a dry run. The exit code is 2 if any entry was invalid.
 fn report_dry_run(
-    Totals { lines, entries, skipped, expired }: Totals,
-    answer: &OutputArgs,
+    ImportTotals { lines, entries, skipped, expired }: ImportTotals,
+    output_args: &OutputArgs,
 ) -> anyhow::Result<Exit> {
-    if answer.is_json() {
+    if output_args.is_json() {
         let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
         output::print_line(&document)?;
     } else {

@@ -12,7 +12,7 @@ use kvstore_types::{Key, limits};
 use crate::{
     client_args::server::{Server, explain, parse_key},
     exit::Exit,
-    terminal::output::{self, Form},
+    terminal::output::{self, OutputFormat},
 };
 
 /// Entries in a table, unless --limit says otherwise: what a person looks at.
@@ -21,7 +21,7 @@ const TABLE_ENTRIES: usize = 100;
 const TABLE_VALUE_CHARS: usize = 80;
 const TABLE_VALUE_CHARS_MIN: u16 = 20;
 /// The columns that are shown whole.
-const WHOLE_COLUMNS: &[&str] = &["VERSION", "REVISION", "UPDATED"];
+const METADATA_COLUMNS: &[&str] = &["VERSION", "REVISION", "UPDATED"];
 
 /// List entries in key order
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub(super) struct List {
 
     /// Output format [default: table on a terminal, otherwise plain]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<Form>,
+    output: Option<OutputFormat>,
 
     #[command(flatten)]
     server: Server,
@@ -89,27 +89,33 @@ impl List {
             self.start.is_none() || self.end.is_none() || self.start <= self.end,
             "--start is greater than --end: swap them; --reverse reads the same range from its end"
         );
-        let form =
-            self.output.unwrap_or(if output::to_terminal() { Form::Table } else { Form::Plain });
-        let limit =
-            self.limit.unwrap_or(if form == Form::Table { TABLE_ENTRIES } else { usize::MAX });
+        let format = self.output.unwrap_or(if output::to_terminal() {
+            OutputFormat::Table
+        } else {
+            OutputFormat::Plain
+        });
+        let limit = self.limit.unwrap_or(if format == OutputFormat::Table {
+            TABLE_ENTRIES
+        } else {
+            usize::MAX
+        });
         // A table learns from one entry more whether there are others.
-        let asked = if form == Form::Table { limit.saturating_add(1) } else { limit };
+        let requested = if format == OutputFormat::Table { limit.saturating_add(1) } else { limit };
         let columns = if self.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
         let pages = self.server.client()?.pages(&PageQuery {
             start: self.start,
             end: self.end,
             prefix: self.prefix.or(self.below),
             contains: self.contains,
-            page_entries_max: Some(asked.clamp(1, limits::PAGE_ENTRIES_MAX)),
+            page_entries_max: Some(requested.clamp(1, limits::PAGE_ENTRIES_MAX)),
             reverse: self.reverse,
             keys_only: self.keys_only,
             ..PageQuery::default()
         });
-        match form {
-            Form::Table => print_table(pages, limit, columns).await?,
-            Form::Plain => print_lines(pages, limit, plain_line).await?,
-            Form::Json => print_lines(pages, limit, json_line).await?,
+        match format {
+            OutputFormat::Table => print_table(pages, limit, columns).await?,
+            OutputFormat::Plain => print_lines(pages, limit, plain_line).await?,
+            OutputFormat::Json => print_lines(pages, limit, json_line).await?,
         }
         Ok(Exit::Ok)
     }
@@ -121,14 +127,14 @@ async fn print_lines(
     line: impl Fn(&mut BufWriter<io::StdoutLock<'static>>, &Entry) -> io::Result<()>,
 ) -> anyhow::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut left = limit;
-    while left > 0
+    let mut remaining = limit;
+    while remaining > 0
         && let Some(entries) = pages.next_page().await.map_err(explain)?
     {
-        for entry in entries.iter().take(left) {
+        for entry in entries.iter().take(remaining) {
             line(&mut out, entry)?;
         }
-        left = left.saturating_sub(entries.len());
+        remaining = remaining.saturating_sub(entries.len());
         out.flush()?;
     }
     Ok(())
@@ -161,7 +167,7 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     let more = rows.len() > limit;
     rows.truncate(limit);
     let shown = rows.len();
-    let mut table = output::table(&[columns, WHOLE_COLUMNS].concat());
+    let mut table = output::table(&[columns, METADATA_COLUMNS].concat());
     // A text is cut where the column ends: the words of a value are no words of ours.
     table.set_delimiter('\0').add_rows(rows);
     // A key that is cut can't be copied: where one is long, the lines are, and the values keep some room.
@@ -197,7 +203,7 @@ fn row(entry: &Entry) -> Row {
         value,
         Some(entry.version.to_string()),
         Some(entry.revision.to_string()),
-        Some(escape(to_the_second(&entry.updated_at).as_bytes())),
+        Some(escape(strip_fractional_seconds(&entry.updated_at).as_bytes())),
     ];
     let mut row = Row::from(cells.into_iter().flatten());
     row.max_height(1);
@@ -205,10 +211,10 @@ fn row(entry: &Entry) -> Row {
 }
 
 /// A time without the digits after its seconds.
-fn to_the_second(time: &str) -> String {
+fn strip_fractional_seconds(time: &str) -> String {
     match time.split_once('.') {
-        Some((whole, rest)) => {
-            format!("{whole}{}", rest.trim_start_matches(|digit: char| digit.is_ascii_digit()))
+        Some((seconds, rest)) => {
+            format!("{seconds}{}", rest.trim_start_matches(|digit: char| digit.is_ascii_digit()))
         }
         None => time.to_owned(),
     }
@@ -219,13 +225,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_told_to_the_second() {
-        for (time, told) in [
+    fn timestamps_are_shown_without_fractional_seconds() {
+        for (time, expected) in [
             ("2026-01-02T03:04:05.678901Z", "2026-01-02T03:04:05Z"),
             ("2026-01-02T03:04:05.6+01:00", "2026-01-02T03:04:05+01:00"),
             ("2026-01-02T03:04:05Z", "2026-01-02T03:04:05Z"),
         ] {
-            assert_eq!(to_the_second(time), told);
+            assert_eq!(strip_fractional_seconds(time), expected);
         }
     }
 }

@@ -30,8 +30,8 @@ pub(super) struct Man {
 }
 
 impl Man {
-    pub(super) fn run(&self, all: Command) -> anyhow::Result<Exit> {
-        let written = fs::create_dir_all(&self.dir).and_then(|()| write_all(all, &self.dir));
+    pub(super) fn run(&self, cli: Command) -> anyhow::Result<Exit> {
+        let written = fs::create_dir_all(&self.dir).and_then(|()| write_all(cli, &self.dir));
         written.with_context(|| {
             format!("can't write to {}; name a directory that can be written", self.dir.display())
         })?;
@@ -44,11 +44,11 @@ impl Man {
     }
 }
 
-fn write_all(all: Command, dir: &Path) -> io::Result<()> {
-    let mut all = all.disable_help_subcommand(true);
-    all.build();
-    write(&all, dir)?;
-    all.get_subcommands().try_for_each(|verb| write(verb, dir))
+fn write_all(cli: Command, dir: &Path) -> io::Result<()> {
+    let mut cli = cli.disable_help_subcommand(true);
+    cli.build();
+    write(&cli, dir)?;
+    cli.get_subcommands().try_for_each(|subcommand| write(subcommand, dir))
 }
 
 fn write(command: &Command, dir: &Path) -> io::Result<()> {
@@ -64,10 +64,10 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
         page.render_subcommands_section(&mut text)?;
     }
     page.render_options_section(&mut text)?;
-    let mut more = Roff::new();
-    environment(command, &mut more);
-    from_the_help(command, &mut more);
-    more.to_writer(&mut text)?;
+    let mut extra_sections = Roff::new();
+    environment(command, &mut extra_sections);
+    sections_from_help(command, &mut extra_sections);
+    extra_sections.to_writer(&mut text)?;
     fs::write(dir.join(page.get_filename()), text)
 }
 
@@ -91,7 +91,7 @@ fn environment(command: &Command, roff: &mut Roff) {
 }
 
 /// What the help says below the options, each part under the heading at which readers of manual pages look for it.
-fn from_the_help(command: &Command, roff: &mut Roff) {
+fn sections_from_help(command: &Command, roff: &mut Roff) {
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let (codes, notes): (Vec<_>, Vec<_>) =
         after.lines().partition(|line| line.starts_with(EXIT_CODES));

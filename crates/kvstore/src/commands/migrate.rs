@@ -1,12 +1,12 @@
 //! `kvstore migrate`: make the tables that `kvstore serve --storage postgres` works on.
 
 use clap::Args;
-use kvstore_postgres::Distributed;
+use kvstore_postgres::DistributeOutcome;
 
 use crate::{
     exit::Exit,
     serve::database,
-    settings::{self, Given, Storage},
+    settings::{self, SettingsArgs, Storage},
     terminal::output,
 };
 
@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct Migrate {
     #[command(flatten)]
-    given: Given,
+    given: SettingsArgs,
 
     /// Shard the entries table by key across Citus workers
     ///
@@ -41,17 +41,17 @@ impl Migrate {
         } else {
             (database::migrate(&settings)?, None)
         };
-        let said = match ran {
+        let summary = match ran {
             0 => "the tables are up to date\n".to_owned(),
             1 => "1 migration ran\n".to_owned(),
             ran => format!("{ran} migrations ran\n"),
         };
-        let also = match distributed {
+        let distribution_note = match distributed {
             None => "",
-            Some(Distributed::Now) => "the table is distributed now\n",
-            Some(Distributed::Before) => "the table was distributed before\n",
+            Some(DistributeOutcome::Sharded) => "the table is distributed now\n",
+            Some(DistributeOutcome::AlreadySharded) => "the table was distributed before\n",
         };
-        output::print((said + also).as_bytes())?;
+        output::print((summary + distribution_note).as_bytes())?;
         Ok(Exit::Ok)
     }
 }

@@ -30,9 +30,9 @@ mod wrong_directory;
 use clap::{ArgMatches, Command, CommandFactory, Parser, Subcommand};
 
 use crate::{
-    client_args::server::{block_on, block_on_many},
+    client_args::server::{block_on, block_on_multi_thread},
     exit::{self, Exit},
-    settings::{self, Given},
+    settings::{self, SettingsArgs},
 };
 
 /// A persistent key-value store with a REST API and support for the Redis protocol
@@ -40,11 +40,11 @@ use crate::{
 #[command(name = "kvstore", version, max_term_width = 120, after_help = exit::HELP)]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum CliCommand {
     Serve(Box<serve::Serve>),
     #[command(after_help = exit::READ_HELP)]
     Get(get::Get),
@@ -88,29 +88,35 @@ enum Verb {
 
 /// Whether the answer was asked for as JSON: an error is then told as JSON too.
 pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
-    let Some((_, verb)) = matches.subcommand_matches("archive").unwrap_or(matches).subcommand()
+    let Some((_, subcommand)) =
+        matches.subcommand_matches("archive").unwrap_or(matches).subcommand()
     else {
         return false;
     };
-    let form = verb.try_get_raw("output").ok().flatten().and_then(|mut forms| forms.next());
-    form.is_some_and(|form| form == "json")
-        || verb.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
+    let format =
+        subcommand.try_get_raw("output").ok().flatten().and_then(|mut formats| formats.next());
+    format.is_some_and(|format| format == "json")
+        || subcommand.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
 }
 
 /// The command line that is taken here and now: variables that are empty, or meant for others, are passed over, and a server that the
 /// environment describes is the one that is asked.
 pub(crate) fn command() -> Command {
-    let beside = Given::server_in_environment().map(|server| server.url.as_str());
-    let adapt = |verb: Command| {
-        verb.mut_args(|argument| match beside {
+    let local_url = SettingsArgs::server_in_environment().map(|server| server.url.as_str());
+    let adapt = |subcommand: Command| {
+        subcommand.mut_args(|argument| match local_url {
             Some(url) if argument.get_id() == "url" => {
                 settings::without_unset_variable(argument).default_value(url)
             }
             _ => settings::without_unset_variable(argument),
         })
     };
-    Cli::command().mut_subcommands(|verb| {
-        if verb.get_name() == "archive" { verb.mut_subcommands(adapt) } else { adapt(verb) }
+    Cli::command().mut_subcommands(|subcommand| {
+        if subcommand.get_name() == "archive" {
+            subcommand.mut_subcommands(adapt)
+        } else {
+            adapt(subcommand)
+        }
     })
 }
 
@@ -120,28 +126,28 @@ pub(crate) fn command() -> Command {
 /// What went wrong, in words for the user.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
     match cli.verb {
-        Verb::Serve(verb) => verb.run(),
-        Verb::Get(verb) => block_on(verb.run()),
-        Verb::Put(verb) => block_on(verb.run()),
-        Verb::Delete(verb) => block_on(verb.run()),
-        Verb::Watch(verb) => block_on(verb.run()),
-        Verb::Batch(verb) => block_on(verb.run()),
-        Verb::Version(verb) => verb.run(),
-        Verb::Completions(verb) => verb.run(Cli::command()),
-        Verb::Man(verb) => verb.run(Cli::command()),
-        Verb::List(verb) => block_on(verb.run()),
-        Verb::Import(verb) => block_on(verb.run()),
-        Verb::Export(verb) => block_on(verb.run()),
-        Verb::Token(verb) => block_on(verb.run()),
-        Verb::Health(verb) => block_on(verb.run()),
-        Verb::Bench(verb) => block_on_many(verb.run()),
-        Verb::Backup(verb) => block_on(verb.run()),
-        Verb::Restore(verb) => verb.run(),
-        Verb::Doctor(verb) => block_on(verb.run()),
-        Verb::Check(verb) => verb.run(),
-        Verb::Archive(verb) => verb.run(),
-        Verb::Cluster(verb) => verb.run(),
-        Verb::Migrate(verb) => verb.run(),
-        Verb::Config(verb) => verb.run(),
+        CliCommand::Serve(subcommand) => subcommand.run(),
+        CliCommand::Get(subcommand) => block_on(subcommand.run()),
+        CliCommand::Put(subcommand) => block_on(subcommand.run()),
+        CliCommand::Delete(subcommand) => block_on(subcommand.run()),
+        CliCommand::Watch(subcommand) => block_on(subcommand.run()),
+        CliCommand::Batch(subcommand) => block_on(subcommand.run()),
+        CliCommand::Version(subcommand) => subcommand.run(),
+        CliCommand::Completions(subcommand) => subcommand.run(Cli::command()),
+        CliCommand::Man(subcommand) => subcommand.run(Cli::command()),
+        CliCommand::List(subcommand) => block_on(subcommand.run()),
+        CliCommand::Import(subcommand) => block_on(subcommand.run()),
+        CliCommand::Export(subcommand) => block_on(subcommand.run()),
+        CliCommand::Token(subcommand) => block_on(subcommand.run()),
+        CliCommand::Health(subcommand) => block_on(subcommand.run()),
+        CliCommand::Bench(subcommand) => block_on_multi_thread(subcommand.run()),
+        CliCommand::Backup(subcommand) => block_on(subcommand.run()),
+        CliCommand::Restore(subcommand) => subcommand.run(),
+        CliCommand::Doctor(subcommand) => block_on(subcommand.run()),
+        CliCommand::Check(subcommand) => subcommand.run(),
+        CliCommand::Archive(subcommand) => subcommand.run(),
+        CliCommand::Cluster(subcommand) => subcommand.run(),
+        CliCommand::Migrate(subcommand) => subcommand.run(),
+        CliCommand::Config(subcommand) => subcommand.run(),
     }
 }

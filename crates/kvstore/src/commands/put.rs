@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use kvstore_client::{Entry, PutOptions};
-use kvstore_transfer::cant_read;
+use kvstore_transfer::read_error_message;
 use kvstore_types::{Expiry, Key, MediaType, Ttl, limits};
 
 use crate::{
@@ -17,8 +17,8 @@ use crate::{
         server::{Server, explain_write, parse_key},
         write_conditions::PutConditions,
     },
+    duration::parse_seconds,
     exit::Exit,
-    span::parse_seconds,
     terminal::output::{self, OutputArgs},
 };
 
@@ -67,21 +67,22 @@ impl Put {
         let (condition, idempotency) = (self.conditions.condition(), self.conditions.idempotency());
         let ttl = if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None };
         let keeps_expiry = self.ttl == Some(Expiry::Keep);
-        let media_type = self.content_type.or_else(|| media_type_of(self.file.as_deref()?, &value));
+        let media_type =
+            self.content_type.or_else(|| guess_media_type(self.file.as_deref()?, &value));
         let options = PutOptions { ttl, keeps_expiry, media_type, condition, idempotency };
-        let answer = client.put(&self.key, value, &options).await.map_err(explain_write)?;
+        let response = client.put(&self.key, value, &options).await.map_err(explain_write)?;
         if self.answer.is_json() {
-            let entry = Entry { value: None, ..answer.entry };
+            let entry = Entry { value: None, ..response.entry };
             output::print_line(&entry)?;
             return Ok(Exit::Ok);
         }
-        let done = if answer.created { "created" } else { "updated" };
+        let action = if response.created { "created" } else { "updated" };
         writeln!(
             std::io::stdout(),
-            "{done} {:?} version {} revision {}",
+            "{action} {:?} version {} revision {}",
             self.key,
-            answer.entry.version,
-            answer.entry.revision
+            response.entry.version,
+            response.entry.revision
         )?;
         Ok(Exit::Ok)
     }
@@ -89,8 +90,8 @@ impl Put {
     fn value(&self) -> anyhow::Result<Bytes> {
         match (&self.value, &self.file) {
             (_, Some(file)) => {
-                let reader = std::fs::File::open(file).with_context(|| cant_read(file))?;
-                read_to_end(reader).with_context(|| cant_read(file))
+                let reader = std::fs::File::open(file).with_context(|| read_error_message(file))?;
+                read_to_end(reader).with_context(|| read_error_message(file))
             }
             (Some(text), None) if text != "-" => Ok(text.clone().into()),
             (value, None) => {
@@ -122,13 +123,13 @@ fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
 }
 
 /// The type that a file's name says. Text gets none: it is shown as it is, and a type could make JSON of it, or hide its encoding.
-fn media_type_of(file: &Path, value: &[u8]) -> Option<MediaType> {
+fn guess_media_type(file: &Path, value: &[u8]) -> Option<MediaType> {
     let guess = mime_guess::from_path(file).first_raw()?;
     let is_text =
         str::from_utf8(value).is_ok() && !guess.starts_with("image/") && guess != "application/pdf";
-    let says_nothing = guess.starts_with("text/")
+    let is_generic = guess.starts_with("text/")
         || [MediaType::JSON, "application/octet-stream"].contains(&guess);
-    MediaType::new(guess).ok().filter(|_| !is_text && !says_nothing)
+    MediaType::new(guess).ok().filter(|_| !is_text && !is_generic)
 }
 
 fn parse_media_type(text: &str) -> Result<MediaType, String> {
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_has_a_unit_or_is_in_seconds() {
+    fn ttl_accepts_a_unit_and_defaults_to_seconds() {
         for (text, seconds) in [
             ("90", 90),
             ("90s", 90),

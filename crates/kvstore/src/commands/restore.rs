@@ -12,29 +12,30 @@ use anyhow::ensure;
 use clap::Args;
 use indicatif::HumanBytes;
 use kvstore_archive::{
-    ArchiveError, HistoryId, Moment, Wanted, is_archive, shell_word, time_text, writes_after,
+    ArchiveError, HistoryId, PointInTime, RestoreRequest, format_time, is_archive, shell_quote,
+    writes_after,
 };
 use kvstore_embedded::{
-    ArchiveRestore, Restored, Tables, Tokens, archive_names, begin_restore, holds_store,
-    last_record, restore_embedded, restore_point,
+    ArchiveRestore, RestoredStore, StorageEngine, TokenPolicy, archive_names, begin_restore,
+    contains_store, last_record, restore_embedded, restore_point,
 };
-use kvstore_objects::Place;
+use kvstore_objects::ArchiveLocation;
 use kvstore_service::count_tokens;
 use kvstore_storage::{BackupDir, Clock as _, SystemClock};
-use kvstore_transfer::{Amount, Items, Total, escape_for_terminal};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape_for_terminal};
 use rustix::process::geteuid;
 use serde_json::json;
 
-use super::{backup::check_place, wrong_directory};
+use super::{backup::check_not_nested, wrong_directory};
 use crate::{
-    client_args::server::block_on_many,
+    client_args::server::block_on_multi_thread,
     error::Fatal,
     exit::Exit,
     resources::keep_files_private,
     serve::archive,
     terminal::{
         output::{self, OutputArgs, counted},
-        progress::{Progress, Shown},
+        progress::{Progress, ProgressMode},
     },
 };
 
@@ -64,7 +65,7 @@ pub(super) struct Restore {
 
     /// Time (such as 2026-12-21T12:00:00Z) or revision to restore from an archive [default: the latest]
     #[arg(long, value_name = "TIME|REVISION")]
-    at: Option<Moment>,
+    at: Option<PointInTime>,
 
     /// Archive history to restore, as shown by `kvstore archive status` [default: the latest]
     #[arg(long, value_name = "ID")]
@@ -84,14 +85,14 @@ pub(super) struct Restore {
 
     /// How to report progress on stderr
     #[arg(long, value_name = "FORMAT", default_value = "auto")]
-    progress: Shown,
+    progress: ProgressMode,
 
     #[command(flatten)]
     answer: OutputArgs,
 }
 
 /// The place that an argument names. A path need not be text.
-pub(super) fn place_of(argument: &Path) -> anyhow::Result<Place> {
+pub(super) fn parse_location(argument: &Path) -> anyhow::Result<ArchiveLocation> {
     Ok(argument
         .to_str()
         .filter(|text| !text.trim().is_empty())
@@ -101,41 +102,45 @@ pub(super) fn place_of(argument: &Path) -> anyhow::Result<Place> {
 impl Restore {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         keep_files_private();
-        let place = place_of(&self.from)?;
-        if self.if_new && holds_store(&self.data_dir) {
-            return block_on_many(self.keep_existing(&place));
+        let location = parse_location(&self.from)?;
+        if self.if_new && contains_store(&self.data_dir) {
+            return block_on_multi_thread(self.keep_existing(&location));
         }
-        check_place(&self.data_dir)?;
-        let names_moment = self.at.is_some() || self.history.is_some();
-        match place.directory() {
-            Some(dir) if BackupDir::is_one(dir) => {
+        check_not_nested(&self.data_dir)?;
+        let has_restore_target = self.at.is_some() || self.history.is_some();
+        match location.directory() {
+            Some(dir) if BackupDir::is_backup(dir) => {
                 ensure!(
-                    !names_moment,
-                    "{place} is a backup, which holds one moment; --at and --history are for an archive"
+                    !has_restore_target,
+                    "{location} is a backup, which holds one moment; --at and --history are for an archive"
                 );
                 self.backup()
             }
             // An empty directory may be an archive that is not begun.
-            Some(dir) if !is_archive(dir) && !((names_moment || self.if_new) && is_bare(dir)) => {
-                Err(wrong_directory::refusal(dir, "backup or archive").into())
+            Some(dir)
+                if !is_archive(dir)
+                    && !((has_restore_target || self.if_new) && is_effectively_empty(dir)) =>
+            {
+                Err(wrong_directory::error_for(dir, "backup or archive").into())
             }
-            _ => block_on_many(self.archive(&place)),
+            _ => block_on_multi_thread(self.archive(&location)),
         }
     }
 
-    const fn tokens(&self) -> Tokens {
-        if self.keep_tokens { Tokens::Keep } else { Tokens::Drop }
+    const fn tokens(&self) -> TokenPolicy {
+        if self.keep_tokens { TokenPolicy::Keep } else { TokenPolicy::Drop }
     }
 
     /// Accepts the existing store unless the archive shows that it is stale.
-    async fn keep_existing(&self, place: &Place) -> anyhow::Result<Exit> {
+    async fn keep_existing(&self, location: &ArchiveLocation) -> anyhow::Result<Exit> {
         let dir = self.data_dir.display();
-        let end = last_record(&self.data_dir).filter(|_| place.directory().is_none_or(is_archive));
+        let end =
+            last_record(&self.data_dir).filter(|_| location.directory().is_none_or(is_archive));
         if let Some((end, store)) = end.zip(archive_names(&self.data_dir).first()) {
             let comparison = async {
                 anyhow::Ok(
                     writes_after(
-                        &archive::to_read(place)?,
+                        &archive::open_for_reading(location)?,
                         store,
                         end,
                         restore_point(&self.data_dir),
@@ -146,32 +151,36 @@ impl Restore {
             match tokio::time::timeout(STALENESS_CHECK_MAX, comparison).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(missing) => missing.map_or(Ok(()), |missing| {
                     Err(anyhow::anyhow!(
-                        "{dir} is stale, because it does not contain {missing} in {place}. Move the directory away and run this command \
+                        "{dir} is stale, because it does not contain {missing} in {location}. Move the directory away and run this command \
                          again. To continue without those writes instead, start `kvstore serve` without running this command"
                     ))
                 })?,
                 Err(error) => warn(&format!("{dir} could not be compared with the archive: {error}"))?,
             }
         }
-        self.skipped(&format!("{dir} has a store"))
+        self.report_skipped(&format!("{dir} has a store"))
     }
 
     fn backup(&self) -> anyhow::Result<Exit> {
         let backup = BackupDir::open(&self.from).map_err(Fatal::from)?;
         let (files, bytes) = (backup.manifest().files.len(), backup.manifest().bytes());
-        let mut progress =
-            Progress::start(self.progress, Items::Nothing, Total::Bytes(bytes), Amount::default());
-        let mut copied = Amount::default();
+        let mut progress = Progress::start(
+            self.progress,
+            ProgressUnit::BytesOnly,
+            ProgressTotal::Bytes(bytes),
+            ProgressAmount::default(),
+        );
+        let mut copied = ProgressAmount::default();
         let restored = restore_embedded(&backup, &self.data_dir, self.tokens(), &mut |bytes| {
             copied.bytes += bytes;
-            progress.at(copied);
+            progress.update(copied);
         });
         progress.end(copied);
         let restored = restored.map_err(Fatal::from)?;
         let revision = restored.position.revision;
-        let what = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
-        self.done(
-            &what,
+        let description = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
+        self.report_success(
+            &description,
             json!({"revision": revision.0, "files": files, "bytes": bytes}),
             &restored,
             &backup.manifest().identity,
@@ -179,23 +188,27 @@ impl Restore {
         )
     }
 
-    async fn archive(&self, place: &Place) -> anyhow::Result<Exit> {
-        let mut progress =
-            Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
+    async fn archive(&self, location: &ArchiveLocation) -> anyhow::Result<Exit> {
+        let mut progress = Progress::start(
+            self.progress,
+            ProgressUnit::BytesOnly,
+            ProgressTotal::Unknown,
+            ProgressAmount::default(),
+        );
         let downloaded = match download(
-            place,
-            Wanted { at: self.at, history: self.history },
+            location,
+            RestoreRequest { at: self.at, history: self.history },
             &self.data_dir,
             &mut progress,
         )
         .await?
         {
-            Err(ArchiveError::Empty(place)) if self.if_new => {
-                return self.skipped(&format!("{place} holds no archive yet"));
+            Err(ArchiveError::Empty(location)) if self.if_new => {
+                return self.report_skipped(&format!("{location} holds no archive yet"));
             }
             downloaded => downloaded.map_err(Fatal::from)?,
         };
-        let kvstore_archive::Restored {
+        let kvstore_archive::RestoreOutcome {
             sink,
             history,
             point,
@@ -203,40 +216,42 @@ impl Restore {
             files,
             records,
             bytes,
-            faults,
+            avoided_errors: faults,
         } = downloaded;
         let restored = sink.finish(&point, self.tokens()).map_err(Fatal::from)?;
-        for fault in faults {
-            warn(&format!("{fault}; the restore did without it, and lacks nothing"))?;
+        for error in faults {
+            warn(&format!("{error}; the restore did without it, and lacks nothing"))?;
         }
         for missing in missing {
             warn(&format!(
                 "the restored store does not contain {missing}; to restore that history instead, use --history"
             ))?;
         }
-        let (revision, time) = (point.position.revision, time_text(point.position.stamp));
+        let (revision, time) = (point.position.revision, format_time(point.position.stamp));
         match self.at {
-            Some(Moment::Time(at)) if point.abandoned.is_none() && at > point.position.stamp => {
+            Some(PointInTime::Time(at))
+                if point.abandoned.is_none() && at > point.position.stamp =>
+            {
                 warn(&format!(
                     "the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
                 ))?;
             }
-            Some(Moment::Revision(at)) if at != revision => {
+            Some(PointInTime::Revision(at)) if at != revision => {
                 warn(&format!(
                     "no state ends with revision {at}, so the last one before it was restored"
                 ))?;
             }
             _ => {}
         }
-        let what = format!(
+        let description = format!(
             "revision {revision} of {time} ({files} files and {records} records of log, {})",
             HumanBytes(bytes)
         );
-        let facts = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
-        self.done(&what, facts, &restored, &point.store, Some(place))
+        let fields = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
+        self.report_success(&description, fields, &restored, &point.store, Some(location))
     }
 
-    fn skipped(&self, reason: &str) -> anyhow::Result<Exit> {
+    fn report_skipped(&self, reason: &str) -> anyhow::Result<Exit> {
         if self.answer.is_json() {
             output::print_line(
                 &json!({"restored": false, "reason": reason, "directory": self.data_dir.display().to_string()}),
@@ -248,13 +263,13 @@ impl Restore {
     }
 
     /// Says what was restored: in words, or by the members of a JSON object.
-    fn done(
+    fn report_success(
         &self,
-        what: &str,
-        mut facts: serde_json::Value,
-        restored: &Restored,
-        made_from: &str,
-        archive: Option<&Place>,
+        description: &str,
+        mut fields: serde_json::Value,
+        restored: &RestoredStore,
+        source_identity: &str,
+        archive: Option<&ArchiveLocation>,
     ) -> anyhow::Result<Exit> {
         let (dir, identity) = (self.data_dir.display(), &restored.identity);
         let tokens = restored
@@ -270,28 +285,31 @@ impl Restore {
                 "{dropped} dropped; to keep the existing tokens valid, restore again with --keep-tokens"
             ))?;
         }
-        if let Some(members) = facts.as_object_mut().filter(|_| self.answer.is_json()) {
+        if let Some(object) = fields.as_object_mut().filter(|_| self.answer.is_json()) {
             let more = [
                 ("directory", json!(dir.to_string())),
                 ("identity", json!(identity)),
-                ("made_from", json!(made_from)),
+                ("made_from", json!(source_identity)),
                 ("restored", json!(true)),
                 ("tokens_dropped", json!(tokens)),
             ];
-            members.extend(more.map(|(name, value)| (name.to_owned(), value)));
-            output::print_line(&facts)?;
+            object.extend(more.map(|(name, value)| (name.to_owned(), value)));
+            output::print_line(&fields)?;
             return Ok(Exit::Ok);
         }
-        writeln!(io::stdout(), "restored {what} into {dir}")?;
-        writeln!(io::stdout(), "it is a store of its own, {identity}, made from {made_from}")?;
+        writeln!(io::stdout(), "restored {description} into {dir}")?;
+        writeln!(
+            io::stdout(),
+            "it is a store of its own, {identity}, made from {source_identity}"
+        )?;
         if fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw() {
             let archive = archive
-                .map(|location| format!(" --archive {}", shell_word(&location.to_string())))
+                .map(|location| format!(" --archive {}", shell_quote(&location.to_string())))
                 .unwrap_or_default();
             writeln!(
                 io::stdout(),
                 "start it with: kvstore serve --data-dir {}{archive}",
-                shell_word(&dir.to_string())
+                shell_quote(&dir.to_string())
             )?;
         } else {
             writeln!(
@@ -311,23 +329,26 @@ impl Restore {
 
 /// Downloads a state of an archive into a data directory, which the caller must finish. The inner error comes from the archive.
 pub(super) async fn download(
-    location: &Place,
-    wanted: Wanted,
+    location: &ArchiveLocation,
+    wanted: RestoreRequest,
     data_dir: &Path,
     progress: &mut Progress,
 ) -> anyhow::Result<
-    Result<kvstore_archive::Restored<ArchiveRestore<impl Tables + use<>>>, ArchiveError>,
+    Result<
+        kvstore_archive::RestoreOutcome<ArchiveRestore<impl StorageEngine + use<>>>,
+        ArchiveError,
+    >,
 > {
-    let (archive, mut copied) = (archive::to_read(location)?, Amount::default());
+    let (archive, mut copied) = (archive::open_for_reading(location)?, ProgressAmount::default());
     let open = || anyhow::Ok(begin_restore(data_dir).map_err(Fatal::from)?);
     let restored = kvstore_archive::restore(
         &archive,
         (wanted, SystemClock::default().wall()),
         open,
-        &mut |reached| {
-            copied.bytes = reached.bytes;
-            progress.set_total(Total::Bytes(reached.bytes_expected));
-            progress.at(copied);
+        &mut |update| {
+            copied.bytes = update.bytes;
+            progress.set_total(ProgressTotal::Bytes(update.bytes_expected));
+            progress.update(copied);
         },
     )
     .await;
@@ -340,7 +361,7 @@ fn warn(message: &str) -> io::Result<()> {
 }
 
 /// Whether a directory has nothing but what a file system or a first start leaves. One that is not there has nothing.
-fn is_bare(dir: &Path) -> bool {
+fn is_effectively_empty(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().all(|file| {
         // The marker and the probes are files. A directory with that prefix is a scheduled backup.
         let is_own = |name: &str| name.starts_with("kvstore-") && file.path().is_file();

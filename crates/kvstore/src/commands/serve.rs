@@ -5,7 +5,7 @@ use clap::Args;
 use crate::{
     exit::{Exit, SERVE_HELP},
     serve::app,
-    settings::{self, Given},
+    settings::{self, SettingsArgs},
 };
 
 /// Run the server
@@ -13,7 +13,7 @@ use crate::{
 #[command(after_help = SERVE_HELP)]
 pub(super) struct Serve {
     #[command(flatten)]
-    given: Given,
+    given: SettingsArgs,
 }
 
 impl Serve {

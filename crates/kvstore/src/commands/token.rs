@@ -53,7 +53,7 @@ struct Create {
         value_delimiter = ',',
         required_unless_present = "grant"
     )]
-    rights: Vec<Right>,
+    rights: Vec<PermissionArg>,
 
     /// Restrict the token to keys with this prefix (repeatable)
     #[arg(long, value_name = "PREFIX", requires = "rights")]
@@ -78,7 +78,7 @@ struct Create {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Right {
+enum PermissionArg {
     /// Read entries and watch their changes
     Read,
     /// Write and delete entries
@@ -89,7 +89,7 @@ enum Right {
     Metrics,
 }
 
-impl Right {
+impl PermissionArg {
     fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
@@ -108,15 +108,15 @@ impl Token {
         let mut out = io::stdout();
         match self.action {
             Action::Create(Create { name, rights, prefix, grant, ttl, rate, server }) => {
-                let rights = rights.into_iter().map(Right::name).collect();
+                let rights = rights.into_iter().map(PermissionArg::name).collect();
                 let token =
                     NewToken { name, rights, prefixes: prefix, ttl, requests_per_second: rate };
-                let made = server
+                let created = server
                     .client()?
                     .create_token_with_grants(&token, &grant)
                     .await
                     .map_err(explain)?;
-                writeln!(out, "{}", escape(made.token.unwrap_or_default().as_bytes()))?;
+                writeln!(out, "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
             }
             Action::List(server) => {
                 for token in server.client()?.tokens().await.map_err(explain)? {
@@ -166,9 +166,9 @@ fn parse_grant(text: &str) -> Result<Grant, String> {
             "{name:?} is none of read, write, admin and metrics; write a grant like read,write=team/"
         )
     };
-    let rights = rights
-        .split(',')
-        .map(|name| Right::from_str(name, false).map(Right::name).map_err(|_| unknown(name)));
+    let rights = rights.split(',').map(|name| {
+        PermissionArg::from_str(name, false).map(PermissionArg::name).map_err(|_| unknown(name))
+    });
     Ok(Grant {
         rights: rights.collect::<Result<_, _>>()?,
         prefixes: prefix.map(str::to_owned).into_iter().collect(),

@@ -4,22 +4,27 @@ use std::{io, pin::Pin, sync::Arc};
 
 use kvstore_client::ClientError;
 use kvstore_transfer::{
-    Amount, BatchError, Frontend, Items, Messages, ProgressReporter, StopSignals, Total,
+    BatchError, Frontend, Messages, ProgressAmount, ProgressReporter, ProgressTotal, ProgressUnit,
+    StopSignals,
 };
 
 use crate::{
-    client_args::server::{advised, explain},
+    client_args::server::{explain, message_with_hint},
     error::CliError,
     serve::shutdown::Signals,
-    terminal::progress::{Progress, Shown, Teller},
+    terminal::progress::{Progress, ProgressMode, StatusPrinter},
 };
 
 /// Shows the progress of an import or export on stderr, and stops it on SIGINT or SIGTERM.
-pub(super) struct TerminalFrontend(pub(super) Shown);
+pub(super) struct TerminalFrontend(pub(super) ProgressMode);
 
 impl Frontend for TerminalFrontend {
-    fn start_progress(&self, total: Total, before: Amount) -> Box<dyn ProgressReporter> {
-        Box::new(Progress::start(self.0, Items::Entries, total, before))
+    fn start_progress(
+        &self,
+        total: ProgressTotal,
+        before: ProgressAmount,
+    ) -> Box<dyn ProgressReporter> {
+        Box::new(Progress::start(self.0, ProgressUnit::Entries, total, before))
     }
 
     fn register_signals(&self) -> io::Result<Box<dyn StopSignals>> {
@@ -27,27 +32,27 @@ impl Frontend for TerminalFrontend {
     }
 
     fn describe(&self, error: &ClientError) -> String {
-        advised(error)
+        message_with_hint(error)
     }
 }
 
 impl ProgressReporter for Progress {
-    fn at(&mut self, amount: Amount) {
-        Progress::at(self, amount);
+    fn at(&mut self, amount: ProgressAmount) {
+        Progress::update(self, amount);
     }
 
-    fn end(&mut self, amount: Amount) {
+    fn end(&mut self, amount: ProgressAmount) {
         Progress::end(self, amount);
     }
 
     fn teller(&self) -> Arc<dyn Messages> {
-        Arc::new(Progress::teller(self))
+        Arc::new(Progress::printer(self))
     }
 }
 
-impl Messages for Teller {
+impl Messages for StatusPrinter {
     fn say(&self, text: &str) {
-        Teller::say(self, text);
+        StatusPrinter::print(self, text);
     }
 }
 
@@ -62,7 +67,7 @@ impl StopSignals for Signals {
 /// Converts a failed request into a [`CliError`], which determines the exit code. Other errors are returned unchanged.
 pub(super) fn explain_transfer(error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<BatchError>() {
-        Ok(BatchError { error, text }) => CliError::of(&error, text),
+        Ok(BatchError { error, text }) => CliError::from_client_error(&error, text),
         Err(error) => error.downcast::<ClientError>().map_or_else(|other| other, explain),
     }
 }

@@ -33,14 +33,14 @@ pub(super) struct Watch {
 
     /// Output format
     #[arg(long, short, value_name = "FORMAT", default_value = "plain")]
-    output: WatchForm,
+    output: WatchFormat,
 
     #[command(flatten)]
     server: Server,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum WatchForm {
+enum WatchFormat {
     /// One line per change, with the operation, key and value separated by tabs
     Plain,
     /// One JSON object per change
@@ -58,25 +58,25 @@ impl Watch {
         if self.initial {
             changes = changes.from_beginning();
         }
-        let mut is_away = false;
+        let mut is_disconnected = false;
         loop {
             let next = tokio::select! {
                 next = changes.next() => next,
                 closed = output::closed() => return Err(closed.into()),
             };
             match next {
-                Ok(news) => {
+                Ok(batch) => {
                     if changes.is_reset() {
                         self.output
                             .notice("reset", "changes were missed: all entries follow anew")?;
                     }
-                    if std::mem::take(&mut is_away) {
+                    if std::mem::take(&mut is_disconnected) {
                         let missed = if changes.is_reset() { "" } else { "; nothing was missed" };
                         self.output
                             .notice("connected", &format!("the server answers again{missed}"))?;
                     }
                     let mut out = io::stdout().lock();
-                    for change in &news {
+                    for change in &batch {
                         writeln!(out, "{}", self.output.line(change)?)?;
                     }
                     out.flush()?;
@@ -86,7 +86,7 @@ impl Watch {
                     if (changes.cursor().is_some() || error.status().is_some())
                         && error.is_retryable() =>
                 {
-                    if !std::mem::replace(&mut is_away, true) {
+                    if !std::mem::replace(&mut is_disconnected, true) {
                         self.output.notice(
                             "disconnected",
                             &format!("{error}; trying again until it answers"),
@@ -95,7 +95,7 @@ impl Watch {
                 }
                 Err(error) if error.status() == Some(410) => {
                     let text = "changes were missed: the server does not keep them any more, or is another one now; list the keys, and watch again";
-                    return Err(CliError::of(&error, text.to_owned()));
+                    return Err(CliError::from_client_error(&error, text.to_owned()));
                 }
                 Err(error) => return Err(explain(error)),
             }
@@ -103,7 +103,7 @@ impl Watch {
     }
 }
 
-impl WatchForm {
+impl WatchFormat {
     /// Tells on stderr of something that is no change.
     fn notice(self, event: &str, detail: &str) -> anyhow::Result<()> {
         let line = if self == Self::Json {
@@ -129,7 +129,7 @@ impl WatchForm {
                 Change::Expired(key, _) => format!("expire\t{}", escape_key(key)),
             });
         }
-        let gone = |kind, key: &Key, revision: &Revision| {
+        let removal_json = |kind, key: &Key, revision: &Revision| {
             serde_json::to_string(key.as_str())
                 .map(|key| format!("{{\"type\":\"{kind}\",\"key\":{key},\"revision\":{revision}}}"))
         };
@@ -137,8 +137,8 @@ impl WatchForm {
             Change::Put(entry) => {
                 serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1)
             }
-            Change::Deleted(key, revision) => gone("delete", key, revision)?,
-            Change::Expired(key, revision) => gone("expire", key, revision)?,
+            Change::Deleted(key, revision) => removal_json("delete", key, revision)?,
+            Change::Expired(key, revision) => removal_json("expire", key, revision)?,
         };
         Ok(if output::to_terminal() { escape_json(&line) } else { line })
     }

@@ -19,14 +19,16 @@ const NAMES_MAX: usize = 3;
 const DEPTH_MAX: usize = 2;
 
 /// `expected`: what the verb reads, as in "is not a kvstore backup or archive".
-pub(super) fn refusal(dir: &Path, expected: &str) -> Fatal {
+pub(super) fn error_for(dir: &Path, expected: &str) -> Fatal {
     let reason = match fs::read_dir(dir) {
-        Ok(entries) => advice(
+        Ok(entries) => hint(
             dir,
             &entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect::<Vec<_>>(),
         ),
         Err(error) => match error.kind() {
-            ErrorKind::PermissionDenied => return permissions::refusal(dir, dir.to_owned()).into(),
+            ErrorKind::PermissionDenied => {
+                return permissions::permission_error(dir, dir.to_owned()).into();
+            }
             ErrorKind::NotFound => {
                 "there is no such directory; correct its name, or mount it".into()
             }
@@ -37,11 +39,12 @@ pub(super) fn refusal(dir: &Path, expected: &str) -> Fatal {
     Fatal::new(Exit::DataDir, format!("{} is not a kvstore {expected}: {reason}", dir.display()))
 }
 
-fn advice(dir: &Path, entries: &[PathBuf]) -> String {
+fn hint(dir: &Path, entries: &[PathBuf]) -> String {
     let real = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    if let Some(whole) = real.ancestors().skip(1).take(DEPTH_MAX).find(|above| is_restorable(above))
+    if let Some(root) =
+        real.ancestors().skip(1).take(DEPTH_MAX).find(|ancestor| is_restorable(ancestor))
     {
-        return format!("it is a part of one; name {}", whole.display());
+        return format!("it is a part of one; name {}", root.display());
     }
     let mut inside: Vec<_> = entries
         .iter()
@@ -59,5 +62,5 @@ fn advice(dir: &Path, entries: &[PathBuf]) -> String {
 }
 
 fn is_restorable(dir: &Path) -> bool {
-    BackupDir::is_one(dir) || is_archive(dir)
+    BackupDir::is_backup(dir) || is_archive(dir)
 }

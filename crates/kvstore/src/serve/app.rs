@@ -9,9 +9,9 @@ use std::{
 };
 
 use anyhow::Context;
-use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
+use kvstore_api::{ApiOptions, App, ConnectionLimit, PeerConnectionHandler, ServeOptions};
 use kvstore_cluster::{Membership, open_cluster_with_timeout};
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_embedded};
+use kvstore_embedded::{ChangeRetention, EmbeddedConfig, open_embedded};
 use kvstore_service::{Limits, Service};
 use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
 use kvstore_types::{Consistency, limits::ARCHIVE_HOLD_BYTES_MAX};
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     archive, banner, cluster, database, hangup::Hangup, nodes, redis_listener, shutdown::Signals,
-    systemd, telemetry, tls::Encryption, token_file,
+    systemd, telemetry, tls::ServerTls, token_file,
 };
 use crate::{
     error::Fatal,
@@ -35,9 +35,9 @@ use crate::{
 };
 
 /// After a failed write the process exits; this is what those who wait for an answer get.
-const FAILED_DRAIN: Duration = Duration::from_secs(1);
+const FAILURE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests that are under way may hold a store that is opened again.
-const RELEASE_MAX: Duration = Duration::from_secs(30);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections that wait to be accepted; the kernel has a limit of its own (net.core.somaxconn).
 const BACKLOG: u32 = 1024;
 const REDIS_FLAG: &str = "--redis-listen";
@@ -52,7 +52,7 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
             "this variable is not a setting and is ignored; `kvstore serve --help` lists the settings"
         );
     }
-    if settings.names_cache_mode() {
+    if settings.has_cache_mode() {
         tracing::warn!(
             "the mode of the cache is ignored: there is one, which earlier versions called fenced"
         );
@@ -67,7 +67,7 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
         .context("the threads of the server can't be started")?;
     let exit = runtime.block_on(run(settings, metrics));
     // A blocking read that hangs on a broken disk must not keep the process.
-    runtime.shutdown_timeout(FAILED_DRAIN);
+    runtime.shutdown_timeout(FAILURE_DRAIN_TIMEOUT);
     exit
 }
 
@@ -81,15 +81,15 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
     tokio::spawn(telemetry::upkeep(metrics.clone()));
     loop {
         match serve_store(&settings, &metrics, &shutdown).await? {
-            Ended::Exit(exit) => return Ok(exit),
+            ServeOutcome::Exit(exit) => return Ok(exit),
             // At the same address, also where the system had chosen the port.
-            Ended::Reopen(address, redis) => {
+            ServeOutcome::Reopen(address, redis) => {
                 (settings.listen, settings.redis_listen) = (address, redis)
             }
         }
         // It may have been replaced since the start.
         if let Some(token) =
-            settings.token_file.as_deref().and_then(|path| settings::token_of_file(path).ok())
+            settings.token_file.as_deref().and_then(|path| settings::from_file(path).ok())
         {
             settings.token = Some(token);
         }
@@ -97,7 +97,7 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
 }
 
 /// Why a store is not served any more.
-enum Ended {
+enum ServeOutcome {
     Exit(Exit),
     /// It goes on once it is opened again.
     Reopen(SocketAddr, Option<SocketAddr>),
@@ -107,59 +107,64 @@ async fn serve_store(
     settings: &Settings,
     metrics: &PrometheusHandle,
     shutdown: &CancellationToken,
-) -> anyhow::Result<Ended> {
+) -> anyhow::Result<ServeOutcome> {
     // Taken before anything is made in the data directory, and listened on once there is something to answer with.
     let socket =
-        bind(settings.listen).map_err(|error| cant_listen("--listen", settings.listen, &error))?;
+        bind(settings.listen).map_err(|error| listen_error("--listen", settings.listen, &error))?;
     let redis_socket = settings
         .redis_listen
-        .map(|at| bind(at).map_err(|error| cant_listen(REDIS_FLAG, at, &error)))
+        .map(|at| bind(at).map_err(|error| listen_error(REDIS_FLAG, at, &error)))
         .transpose()?;
     // Read before the store is opened, which may take minutes.
-    let given = Encryption::given(settings)?;
-    let archive = archive::of_settings(settings)?;
+    let configured_tls = ServerTls::from_settings(settings)?;
+    let archive = archive::from_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
     let budget = Budget::new(plan.in_flight);
-    let Some(objection) =
-        shutdown.run_until_cancelled(archive::objection(archive.as_ref(), settings)).await
+    let Some(bootstrap_blocker) =
+        shutdown.run_until_cancelled(archive::bootstrap_blocker(archive.as_ref(), settings)).await
     else {
-        return Ok(Ended::Exit(Exit::Ok));
+        return Ok(ServeOutcome::Exit(Exit::Ok));
     };
-    let membership = cluster::membership(settings, given.as_ref(), objection?)?;
-    let (store, links) = open_store(settings, plan, &budget.part(plan.answers), membership).await?;
+    let membership = cluster::membership(settings, configured_tls.as_ref(), bootstrap_blocker?)?;
+    let (store, peer_handler) =
+        open_store(settings, plan, &budget.sub_budget(plan.responses), membership).await?;
     let mut archiver = match shutdown
         .run_until_cancelled(archive::start(archive, settings, &*store, &budget))
         .await
     {
         Some(Ok(archiver)) => archiver,
-        ended => {
+        result => {
             close(&*store).await?;
-            return Ok(ended.transpose().map(|_| Ended::Exit(Exit::Ok))?);
+            return Ok(result.transpose().map(|_| ServeOutcome::Exit(Exit::Ok))?);
         }
     };
     let mut serve_options = serve_options(settings);
     // The other half of the connections is for those who don't stay.
-    let listeners_max = serve_options.connections.max() / 2;
+    let watchers_max = serve_options.connections.max() / 2;
     let limits = Limits {
         value_bytes_max: settings.max_value_bytes,
         body_bytes_max: settings.max_body_bytes,
-        listeners_max,
+        watchers_max,
         ..Limits::default()
     };
     let mut service = Service::new(Arc::clone(&store), budget, limits)
-        .beside(nodes::watch(settings.other_nodes()?));
+        .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));
     if let Some(archiver) = &archiver {
         service = service.with_archive(archiver.control());
     }
     if let Some(token) = &settings.token {
-        service.known_tokens().set_own(token);
+        service.token_cache().set_root(token);
     }
 
     // A node of a cluster has no others to ask until it serves.
     service
-        .learn_tokens(if links.is_some() { Consistency::Stale } else { Consistency::Linearizable })
+        .reload_tokens(if peer_handler.is_some() {
+            Consistency::Stale
+        } else {
+            Consistency::Linearizable
+        })
         .await;
-    if settings.token.is_none() && service.known_tokens().are_there() {
+    if settings.token.is_none() && service.token_cache().has_tokens() {
         close(&*store).await?;
         let reason = "the store has tokens: without one of its own the server would let nobody in; start it with KVSTORE_TOKEN";
         return Err(Fatal::new(Exit::Error, reason).into());
@@ -172,75 +177,77 @@ async fn serve_store(
     let redis = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().context("the listener has no address")?;
     let options = ApiOptions {
-        links,
+        peer_handler,
         ..api_options(settings, address, telemetry::renderer(metrics.clone()))
     };
     let app = App::new(service.clone(), options);
-    let encryption = given
-        .map_or_else(|| Encryption::self_signed(settings, address), |given| Ok(Some(given)))?;
-    serve_options.tls = encryption.as_ref().map(Encryption::config);
+    let encryption = configured_tls.map_or_else(
+        || ServerTls::self_signed(settings, address),
+        |configured_tls| Ok(Some(configured_tls)),
+    )?;
+    serve_options.tls = encryption.as_ref().map(ServerTls::config);
     announce(settings, address, redis, encryption.as_ref());
 
     let background = shutdown.child_token();
     // Also while the last requests are served.
-    let knowing = CancellationToken::new();
-    let _known = knowing.clone().drop_guard();
-    follow_tokens(settings, &service, &knowing);
-    let mut backing_up = settings.backup_schedule().map(|schedule| {
+    let token_refresh = CancellationToken::new();
+    let _token_refresh_guard = token_refresh.clone().drop_guard();
+    spawn_token_refresh(settings, &service, &token_refresh);
+    let mut backup_task = settings.backup_schedule().map(|schedule| {
         let clock = Arc::new(SystemClock::default());
-        tokio::spawn(service.clone().keep_backups(schedule, clock, background.clone()))
+        tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
     });
     let (stop, drain) = (CancellationToken::new(), serve_options.drain);
     let serving_redis = redis_listener::serve(redis_listener, &service, &serve_options, &stop);
     drop(service);
     let mut serving = Box::pin(async {
         tokio::select! {
-            (served, cut) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
-                served.map(|left| left + cut)
+            (served, redis_aborted) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
+                served.map(|aborted| aborted + redis_aborted)
             }
-            never = stop_on(shutdown, &app, drain, &stop) => match never {},
+            never = stop_after_signal(shutdown, &app, drain, &stop) => match never {},
         }
     });
     tokio::select! {
         served = &mut serving => {
-            let left = served.context("serving failed")?;
-            end(&mut backing_up).await;
-            if left > 0 {
-                tracing::warn!(connections = left, "connections that did not end in time were closed");
+            let aborted = served.context("serving failed")?;
+            wait_for_backup(&mut backup_task).await;
+            if aborted > 0 {
+                tracing::warn!(connections = aborted, "connections that did not end in time were closed");
             }
             // After the last write.
             let closed = close(&*store).await;
-            let is_archived = finish(&mut archiver, drain).await;
+            let is_archived = stop_archiver(&mut archiver, drain).await;
             closed?;
             if !is_archived {
                 let reason = "the server stopped before its last writes were archived; keep the data directory and start it again with --archive";
                 return Err(Fatal::new(Exit::Unarchived, reason).into());
             }
             tracing::info!("stopped");
-            Ok(Ended::Exit(Exit::Ok))
+            Ok(ServeOutcome::Exit(Exit::Ok))
         }
         reason = store.failed() => {
             stop.cancel();
             background.cancel();
-            knowing.cancel();
+            token_refresh.cancel();
             if store.can_be_reopened() {
                 tracing::warn!(reason, "the store is opened again: it can't go on otherwise, and all that was acknowledged is on disk");
                 // Whoever waits for changes holds it too. What was not flushed is in the log.
                 let _ = store.shutdown().await;
-                let _ = tokio::time::timeout(FAILED_DRAIN, &mut serving).await;
+                let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, &mut serving).await;
                 drop(serving);
                 drop(app);
-                end(&mut backing_up).await;
-                finish(&mut archiver, FAILED_DRAIN).await;
+                wait_for_backup(&mut backup_task).await;
+                stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT).await;
                 release(store, &settings.data_dir).await;
-                return Ok(Ended::Reopen(address, redis));
+                return Ok(ServeOutcome::Reopen(address, redis));
             }
             let corruption = cluster::corruption(&*store, &reason);
             if corruption.is_none() {
                 tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
             }
             // Those who wait are told that their outcome is unknown, if they take the answer now.
-            let _ = tokio::join!(tokio::time::timeout(FAILED_DRAIN, serving), finish(&mut archiver, FAILED_DRAIN));
+            let _ = tokio::join!(tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, serving), stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT));
             let failure = || Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; check the disk, then start again"));
             Err(corruption.unwrap_or_else(failure).into())
         }
@@ -248,45 +255,48 @@ async fn serve_store(
 }
 
 /// Learns of changes of tokens until it is told to stop.
-fn follow_tokens(settings: &Settings, service: &Service, stop: &CancellationToken) {
-    tokio::spawn(service.clone().keep_tokens(stop.clone()));
+fn spawn_token_refresh(settings: &Settings, service: &Service, stop: &CancellationToken) {
+    tokio::spawn(service.clone().run_token_reloader(stop.clone()));
     if let Some(path) = settings.token_file.clone() {
-        let following = token_file::follow(path, service.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(following));
+        let reload_task = token_file::watch(path, service.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(reload_task));
     }
 }
 
 /// Ends the serving after a signal: at once, or once the load balancer that probes the node had time to leave.
-async fn stop_on(
+async fn stop_after_signal(
     shutdown: &CancellationToken,
     app: &App,
     drain: Duration,
     stop: &CancellationToken,
 ) -> Infallible {
     shutdown.cancelled().await;
-    if app.leave() {
-        let leaving = drain / 2;
+    if app.mark_not_ready() {
+        let grace_period = drain / 2;
         tracing::info!(
-            seconds = leaving.as_secs_f32(),
+            seconds = grace_period.as_secs_f32(),
             "a load balancer asks /readyz: it gets 503, and requests are served for as long as it may need to leave"
         );
-        tokio::time::sleep(leaving).await;
+        tokio::time::sleep(grace_period).await;
     }
     stop.cancel();
     std::future::pending().await
 }
 
 /// Waits for a backup that was told to stop: it removes what it wrote. What is left by one that takes too long goes at the next backup.
-async fn end(backing_up: &mut Option<JoinHandle<()>>) {
-    if let Some(backing_up) = backing_up {
-        let _ = tokio::time::timeout(FAILED_DRAIN, backing_up).await;
+async fn wait_for_backup(backup_task: &mut Option<JoinHandle<()>>) {
+    if let Some(backup_task) = backup_task {
+        let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, backup_task).await;
     }
 }
 
 /// Gives the archiver time to upload the rest of the log. Returns `false` if writes remain unarchived.
-async fn finish(archiver: &mut Option<kvstore_archive::Archiver>, within: Duration) -> bool {
+async fn stop_archiver(
+    archiver: &mut Option<kvstore_archive::Archiver>,
+    timeout: Duration,
+) -> bool {
     let Some(archiver) = archiver.take() else { return true };
-    archiver.stop(within).await
+    archiver.stop(timeout).await
 }
 
 /// Lets go of a store once nobody else holds it: only then is its directory free.
@@ -306,7 +316,7 @@ async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
         }
     };
     // Whoever holds it for longer has the opening fail, which says why.
-    let _ = tokio::time::timeout(RELEASE_MAX, released).await;
+    let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
 }
 
 /// Takes an address. Nobody can connect yet: a client that is refused goes elsewhere, and one that is let in would wait.
@@ -328,12 +338,12 @@ async fn listen(
         Ok(listener) => Ok(listener),
         Err(error) => {
             close(store).await?;
-            Err(cant_listen(flag, address, &error))
+            Err(listen_error(flag, address, &error))
         }
     }
 }
 
-fn cant_listen(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
+fn listen_error(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
     Fatal::new(
         Exit::Listen,
         format!(
@@ -343,7 +353,7 @@ fn cant_listen(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
 }
 
 /// A store; one of a cluster with what takes connections of the other nodes.
-type OpenStore = (Arc<dyn Store>, Option<TakeLink>);
+type OpenStore = (Arc<dyn Store>, Option<PeerConnectionHandler>);
 
 async fn open_store(
     settings: &Settings,
@@ -371,19 +381,19 @@ async fn open_data_dir(
     let config = EmbeddedConfig {
         memory,
         budget: budget.clone(),
-        free_space_floor_bytes: settings.free_space_floor_mb << 20,
-        changes_kept: ChangesKept {
+        min_free_space_bytes: settings.free_space_floor_mb << 20,
+        change_retention: ChangeRetention {
             bytes: settings.changes_kept_mb << 20,
             age: Duration::from_secs(settings.changes_kept_hours * 3_600),
         },
-        archive_hold_bytes: settings.archive_place()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
+        archive_retention_bytes: settings.archive_location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
         ..EmbeddedConfig::new(&settings.data_dir)
     };
     let clock = Arc::new(SystemClock::default());
     let election_timeout = Duration::from_millis(settings.election_timeout_ms);
     let opened = tokio::task::spawn_blocking(move || match membership {
         Some(membership) => open_cluster_with_timeout(&config, clock, membership, election_timeout)
-            .map(|(store, accept)| (store, Some(cluster::take_links(accept)))),
+            .map(|(store, accept)| (store, Some(cluster::peer_connection_handler(accept)))),
         None => open_embedded(&config, clock).map(|store| (store, None)),
     });
     Ok(opened.await.context("opening the store broke off")?.map_err(Fatal::from)?)
@@ -423,10 +433,10 @@ fn api_options(
 }
 
 fn serve_options(settings: &Settings) -> ServeOptions {
-    let fit = usize::try_from(settings.memory_mb)
+    let memory_limit = usize::try_from(settings.memory_mb)
         .unwrap_or(usize::MAX)
         .saturating_mul(CONNECTIONS_PER_MB_MAX);
-    let max_connections = resources::connections_max(settings.max_connections).min(fit);
+    let max_connections = resources::connections_max(settings.max_connections).min(memory_limit);
     ServeOptions {
         connections: ConnectionLimit::new(max_connections),
         drain: Duration::from_millis(settings.drain_ms),
@@ -438,7 +448,7 @@ fn announce(
     settings: &Settings,
     address: SocketAddr,
     redis: Option<SocketAddr>,
-    encryption: Option<&Encryption>,
+    encryption: Option<&ServerTls>,
 ) {
     let data = match settings.storage {
         Storage::Embedded => std::path::absolute(&settings.data_dir)
@@ -446,10 +456,12 @@ fn announce(
             .display()
             .to_string(),
         // The URL may hold a password.
-        Storage::Postgres => database::config(settings)
-            .map_or_else(|_| String::new(), |config| format!("PostgreSQL at {}", config.place())),
+        Storage::Postgres => database::config(settings).map_or_else(
+            |_| String::new(),
+            |config| format!("PostgreSQL at {}", config.display_address()),
+        ),
     };
-    let archive = settings.archive_place().ok().flatten();
+    let archive = settings.archive_location().ok().flatten();
     let banner = banner::Banner {
         scheme: settings.scheme(),
         address,
@@ -458,7 +470,7 @@ fn announce(
         memory_mb: settings.memory_mb,
         archive: archive.as_ref(),
         needs_token: settings.token.is_some(),
-        to_be_trusted: encryption.and_then(Encryption::to_be_trusted),
+        self_signed_cert: encryption.and_then(ServerTls::self_signed_path),
     };
     if !systemd::logs_to_journal() {
         // A closed stderr is no reason not to serve.

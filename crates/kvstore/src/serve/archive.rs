@@ -2,9 +2,11 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use kvstore_archive::{Archive, ArchiveError, Archiver, ArchiverOptions, Span, time_text};
-use kvstore_objects::{Fault, Place};
-use kvstore_storage::{BackupDir, Budget, Store, SystemClock, lies_within};
+use kvstore_archive::{
+    Archive, ArchiveError, Archiver, ArchiverOptions, RestorableRange, format_time,
+};
+use kvstore_objects::{ArchiveLocation, StorageErrorKind};
+use kvstore_storage::{BackupDir, Budget, Store, SystemClock, find_enclosing_dir};
 
 use crate::{
     error::Fatal,
@@ -13,74 +15,76 @@ use crate::{
 };
 
 /// The archive at a place, for a restore or a check. Sends no request.
-pub(crate) fn to_read(place: &Place) -> Result<Archive, Fatal> {
-    Ok(open(place)?.retrying(|error| kvstore_objects::fault(error) == Fault::Unreachable))
+pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<Archive, Fatal> {
+    Ok(open(location)?
+        .retrying(|error| kvstore_objects::error_kind(error) == StorageErrorKind::Unreachable))
 }
 
 /// A restorable range as it appears in JSON output.
-pub(crate) fn span_json(span: &Span) -> serde_json::Value {
+pub(crate) fn span_json(span: &RestorableRange) -> serde_json::Value {
     serde_json::json!({
-        "history": span.history.to_string(), "from": time_text(span.from.stamp), "to": time_text(span.to.stamp),
+        "history": span.history.to_string(), "from": format_time(span.from.stamp), "to": format_time(span.to.stamp),
         "from_revision": span.from.revision.0, "to_revision": span.to.revision.0,
     })
 }
 
-fn open(place: &Place) -> Result<Archive, Fatal> {
+fn open(location: &ArchiveLocation) -> Result<Archive, Fatal> {
     // A relative directory is another one for a server that is started elsewhere.
-    let absolute = place
+    let absolute = location
         .directory()
         .and_then(|dir| std::path::absolute(dir).ok())
-        .map(|dir| Place::from(&*dir));
-    let place = absolute.as_ref().unwrap_or(place);
-    let objects = kvstore_objects::open(place, &object_access())
+        .map(|dir| ArchiveLocation::from(&*dir));
+    let location = absolute.as_ref().unwrap_or(location);
+    let objects = kvstore_objects::open(location, &object_access())
         .map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
-    let archive = Archive::new(objects, &place.to_string());
+    let archive = Archive::new(objects, &location.to_string());
     Ok(if absolute.is_some() { archive.in_directory() } else { archive })
 }
 
 /// The archive of the settings, if there is one. Sends no request.
-pub(crate) fn of_settings(settings: &Settings) -> anyhow::Result<Option<Archive>> {
-    Ok(settings.archive_place()?.as_ref().map(open).transpose()?)
+pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Archive>> {
+    Ok(settings.archive_location()?.as_ref().map(open).transpose()?)
 }
 
 /// Refuses a directory that belongs to something else. It waits for the place, which may be a mount that hangs.
-pub(crate) fn check_place(settings: &Settings) -> Result<(), Fatal> {
-    let place = settings.archive_place().ok().flatten();
-    let Some(place) = place
-        .filter(|place| place.directory().is_some_and(|dir| is_taken(dir, &settings.data_dir)))
-    else {
+pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
+    let location = settings.archive_location().ok().flatten();
+    let Some(location) = location.filter(|location| {
+        location.directory().is_some_and(|dir| is_reserved(dir, &settings.data_dir))
+    }) else {
         return Ok(());
     };
     let reason = format!(
-        "the archive {place} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk"
+        "the archive {location} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk"
     );
     Err(Fatal::new(Exit::Error, reason))
 }
 
-fn is_taken(dir: &Path, data_dir: &Path) -> bool {
-    let in_own = fs::canonicalize(dir)
+fn is_reserved(dir: &Path, data_dir: &Path) -> bool {
+    let is_in_data_dir = fs::canonicalize(dir)
         .ok()
         .zip(fs::canonicalize(data_dir).ok())
         .is_some_and(|(dir, data_dir)| dir.starts_with(data_dir));
-    in_own || BackupDir::is_one(dir) || lies_within(&dir.join("files")).is_some()
+    is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&dir.join("files")).is_some()
 }
 
 /// Why this node must not form a new cluster: the place has an archive, so the cluster would serve an empty store in place of a lost one.
 /// Only the first start with a place waits for it.
-pub(crate) async fn objection(
+pub(crate) async fn bootstrap_blocker(
     archive: Option<&Archive>,
     settings: &Settings,
 ) -> anyhow::Result<Option<String>> {
     let is_new = |archive: &&Archive| {
-        kvstore_embedded::archive_place(&settings.data_dir).as_deref() != Some(archive.place())
+        kvstore_embedded::archive_location(&settings.data_dir).as_deref()
+            != Some(archive.location())
     };
     let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster()?) else {
         return Ok(None);
     };
-    match kvstore_archive::admits(archive, &[]).await {
+    match kvstore_archive::validate_location(archive, &[]).await {
         Ok(()) => Ok(None),
-        Err(ArchiveError::OtherStore { place, written }) => Ok(Some(format!(
-            "{place} holds a store, last written at {written}, so no empty cluster is formed; on one node run `kvstore restore {place} --data-dir DIR` \
+        Err(ArchiveError::OtherStore { location, written }) => Ok(Some(format!(
+            "{location} holds a store, last written at {written}, so no empty cluster is formed; on one node run `kvstore restore {location} --data-dir DIR` \
              with a new directory and `kvstore cluster init`, or name another place"
         ))),
         Err(error) => Err(Fatal::from(error).into()),
@@ -100,7 +104,7 @@ pub(crate) async fn start(
         return Ok(None);
     };
     if archive.is_new_to(&*source) {
-        check_place(settings)?;
+        check_location(settings)?;
     }
     let options = ArchiverOptions {
         every: settings.archive_every(),

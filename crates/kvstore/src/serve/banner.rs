@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use kvstore_objects::Place;
+use kvstore_objects::ArchiveLocation;
 
 pub(crate) struct Banner<'a> {
     pub(crate) scheme: &'a str,
@@ -15,10 +15,10 @@ pub(crate) struct Banner<'a> {
     pub(crate) redis: Option<SocketAddr>,
     pub(crate) data: &'a str,
     pub(crate) memory_mb: u64,
-    pub(crate) archive: Option<&'a Place>,
+    pub(crate) archive: Option<&'a ArchiveLocation>,
     pub(crate) needs_token: bool,
     /// The certificate that clients have to be given, if it is self-signed.
-    pub(crate) to_be_trusted: Option<&'a Path>,
+    pub(crate) self_signed_cert: Option<&'a Path>,
 }
 
 impl Banner<'_> {
@@ -26,7 +26,7 @@ impl Banner<'_> {
         let root = format!("{}://{}", self.scheme, reachable(self.address));
         let token =
             if self.needs_token { " -H \"Authorization: Bearer $KVSTORE_TOKEN\"" } else { "" };
-        let file = self.to_be_trusted.map(|file| {
+        let file = self.self_signed_cert.map(|file| {
             format!("'{}'", std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).display())
         });
         let trust = file.as_ref().map(|file| format!(" --cacert {file}")).unwrap_or_default();
@@ -46,8 +46,8 @@ impl Banner<'_> {
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");
         let _ = writeln!(text, "  health   {root}/kv-store/v1/health/   metrics {root}/metrics");
         let _ = writeln!(text, "  data     {} (memory budget {} MiB)", self.data, self.memory_mb);
-        if let Some(place) = self.archive {
-            let _ = writeln!(text, "  archive  {place}");
+        if let Some(location) = self.archive {
+            let _ = writeln!(text, "  archive  {location}");
         }
         if let Some(file) = &file {
             let _ = writeln!(text, "  trust    kvstore get hello --url {root} --ca-file {file}");

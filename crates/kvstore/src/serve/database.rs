@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DatabaseParts, Distributed, Migrate, PostgresConfig,
+    CacheConfig, DatabaseFacts, DatabaseParts, DistributeOutcome, Migrate, PostgresConfig,
     distribute_postgres, examine_postgres, migrate_postgres, open_cached, open_postgres,
 };
 use kvstore_storage::{Budget, OpenError, Store};
@@ -19,7 +19,7 @@ use crate::{
 pub(crate) async fn open(settings: &Settings, budget: &Budget) -> anyhow::Result<Arc<dyn Store>> {
     let mut config = config(settings)?;
     config.budget = budget.clone();
-    let store = open_postgres(config).await.map_err(|error| refused(settings, &error))?;
+    let store = open_postgres(config).await.map_err(|error| open_error(settings, &error))?;
     let cache = CacheConfig {
         budget: budget.clone(),
         ..settings.cache().unwrap_or_else(CacheConfig::none)
@@ -34,30 +34,32 @@ pub(crate) fn migrate(settings: &Settings) -> anyhow::Result<usize> {
         .enable_all()
         .build()
         .context("the runtime can't be started")?;
-    Ok(runtime.block_on(migrate_postgres(config)).map_err(|error| refused(settings, &error))?)
+    Ok(runtime.block_on(migrate_postgres(config)).map_err(|error| open_error(settings, &error))?)
 }
 
 /// The same, and shards the table of entries.
-pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, Distributed)> {
+pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, DistributeOutcome)> {
     let config = config(settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("the runtime can't be started")?;
-    Ok(runtime.block_on(distribute_postgres(config)).map_err(|error| refused(settings, &error))?)
+    Ok(runtime
+        .block_on(distribute_postgres(config))
+        .map_err(|error| open_error(settings, &error))?)
 }
 
 /// Where the database of the settings is, and how.
 pub(crate) async fn examine(settings: &Settings) -> anyhow::Result<(String, DatabaseFacts)> {
     let config = config(settings)?;
-    let facts = examine_postgres(&config).await.map_err(|error| refused(settings, &error))?;
-    Ok((config.place(), facts))
+    let facts = examine_postgres(&config).await.map_err(|error| open_error(settings, &error))?;
+    Ok((config.display_address(), facts))
 }
 
 /// How the database is reached.
 pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
     let mut config = match &settings.database_url {
-        Some(url) => PostgresConfig::from_url(url).map_err(|error| refused(settings, &error))?,
+        Some(url) => PostgresConfig::from_url(url).map_err(|error| open_error(settings, &error))?,
         None => {
             let user = settings.postgres_user.clone().unwrap_or_else(|| "postgres".into());
             let parts = DatabaseParts {
@@ -69,7 +71,7 @@ pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
                 sslrootcert: settings.postgres_sslrootcert.clone(),
                 user,
             };
-            PostgresConfig::from_parts(&parts).map_err(|error| refused(settings, &error))?
+            PostgresConfig::from_parts(&parts).map_err(|error| open_error(settings, &error))?
         }
     };
     config.connections = settings.database_connections;
@@ -82,10 +84,10 @@ pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
 }
 
 /// Names the setting that an error of the database speaks of.
-fn refused(settings: &Settings, error: &OpenError) -> Fatal {
-    let named = match settings.database_url {
+fn open_error(settings: &Settings, error: &OpenError) -> Fatal {
+    let setting_names = match settings.database_url {
         Some(_) => "KVSTORE_DATABASE_URL (--database-url)",
         None => "POSTGRES_HOST and the like, POSTGRES_SSLMODE and POSTGRES_SSLROOTCERT among them",
     };
-    Fatal::new(Exit::Error, format!("{error}; the database is the one of {named}"))
+    Fatal::new(Exit::Error, format!("{error}; the database is the one of {setting_names}"))
 }

@@ -8,22 +8,22 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(crate) struct Hangup {
     signal: Signal,
     /// Whether the server ends with its terminal: it has one, and was not started by `nohup`.
-    ends_with_terminal: bool,
+    exits_with_terminal: bool,
 }
 
 impl Hangup {
     pub(crate) fn register() -> std::io::Result<Self> {
         // Asked before, since registering undoes it.
-        let ends_with_terminal = has_terminal() && !is_ignored();
-        Ok(Self { signal: signal(SignalKind::hangup())?, ends_with_terminal })
+        let exits_with_terminal = has_terminal() && !is_ignored();
+        Ok(Self { signal: signal(SignalKind::hangup())?, exits_with_terminal })
     }
 
     /// Waits until the signal comes since the terminal was closed.
-    pub(crate) async fn closes_terminal(&mut self) {
+    pub(crate) async fn terminal_closed(&mut self) {
         loop {
             // It never ends.
             let _ = self.signal.recv().await;
-            if self.ends_with_terminal && !has_terminal() {
+            if self.exits_with_terminal && !has_terminal() {
                 return;
             }
         }

@@ -16,19 +16,19 @@ use crate::serve::systemd::{logs_to_journal, priority};
 
 /// How long a line waits for a reader that is slow. The next one does not wait, unless the reader has gone on.
 const WAIT_MAX: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
-const NOT_AT_ALL: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
 /// Writes to stderr what fits in.
 pub(crate) fn write(text: &[u8]) {
     static IS_STUCK: AtomicBool = AtomicBool::new(false);
     let mut stderr = io::stderr().lock();
     // A pipe that can be written to has room for one such part.
-    let is_written = text.chunks(PIPE_BUF).all(|part| {
-        let wait = if IS_STUCK.load(Ordering::Relaxed) { NOT_AT_ALL } else { WAIT_MAX };
-        let has_room =
+    let is_written = text.chunks(PIPE_BUF).all(|chunk| {
+        let wait = if IS_STUCK.load(Ordering::Relaxed) { NO_WAIT } else { WAIT_MAX };
+        let is_writable =
             poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait)) != Ok(0);
-        IS_STUCK.store(!has_room, Ordering::Relaxed);
-        has_room && stderr.write_all(part).is_ok()
+        IS_STUCK.store(!is_writable, Ordering::Relaxed);
+        is_writable && stderr.write_all(chunk).is_ok()
     });
     if !is_written {
         metrics::counter!("kvstore_log_lines_lost_total").increment(1);
@@ -38,23 +38,23 @@ pub(crate) fn write(text: &[u8]) {
 /// Makes a writer for each event, for the journal with its priority.
 pub(crate) struct LogWriter;
 
-pub(crate) struct Line {
+pub(crate) struct LogLine {
     priority: &'static str,
 }
 
 impl MakeWriter<'_> for LogWriter {
-    type Writer = Line;
+    type Writer = LogLine;
 
-    fn make_writer(&self) -> Line {
-        Line { priority: "" }
+    fn make_writer(&self) -> LogLine {
+        LogLine { priority: "" }
     }
 
-    fn make_writer_for(&self, event: &Metadata<'_>) -> Line {
-        Line { priority: if logs_to_journal() { priority(event.level()) } else { "" } }
+    fn make_writer_for(&self, event: &Metadata<'_>) -> LogLine {
+        LogLine { priority: if logs_to_journal() { priority(event.level()) } else { "" } }
     }
 }
 
-impl Write for Line {
+impl Write for LogLine {
     /// The whole line at once: others write too.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         write(&[self.priority.as_bytes(), line].concat());

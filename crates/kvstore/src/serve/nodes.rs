@@ -6,10 +6,10 @@ use kvstore_client::{Client, ClientError};
 use kvstore_service::{NodeState, OtherNodes, StoreState};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::limits::{OTHER_NODE_ANSWER_MS_MAX, OTHER_NODE_ASK_MS};
+use crate::limits::{OTHER_NODE_PROBE_INTERVAL_MS, OTHER_NODE_PROBE_TIMEOUT_MS};
 
 /// The other nodes, each asked by a task of its own for as long as the runtime lives.
-pub(crate) fn watch(clients: Vec<Client>) -> OtherNodes {
+pub(crate) fn spawn_probes(clients: Vec<Client>) -> OtherNodes {
     if clients.is_empty() {
         return OtherNodes::default();
     }
@@ -20,45 +20,46 @@ pub(crate) fn watch(clients: Vec<Client>) -> OtherNodes {
     let nodes =
         OtherNodes::new(clients.iter().map(|client| format!("{}/kv-store/v1", client.url())));
     for (at, client) in clients.into_iter().enumerate() {
-        tokio::spawn(ask(nodes.clone(), at, client));
+        tokio::spawn(probe_loop(nodes.clone(), at, client));
     }
     nodes
 }
 
 /// Asks one node, for ever. It is never asked twice at a time.
-async fn ask(nodes: OtherNodes, at: usize, client: Client) {
-    let mut ticks = interval(Duration::from_millis(OTHER_NODE_ASK_MS));
+async fn probe_loop(nodes: OtherNodes, at: usize, client: Client) {
+    let mut ticks = interval(Duration::from_millis(OTHER_NODE_PROBE_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (state, reason) = answer(&client).await;
-        let before = nodes.note(at, state);
+        let (state, reason) = probe(&client).await;
+        let before = nodes.record(at, state);
         let (node, state_name) = (client.url(), state.as_str());
-        if state.serves() && !before.serves() {
+        if state.can_serve() && !before.can_serve() {
             tracing::info!(node, state = state_name, "another node can serve");
-        } else if !state.serves() && (before.serves() || before == NodeState::NotAsked) {
+        } else if !state.can_serve() && (before.can_serve() || before == NodeState::NotProbed) {
             tracing::warn!(node, state = state_name, reason, "another node can't serve");
         }
     }
 }
 
-async fn answer(client: &Client) -> (NodeState, String) {
-    let asked = timeout(Duration::from_millis(OTHER_NODE_ANSWER_MS_MAX), client.readiness()).await;
-    match asked {
-        Ok(Ok(told)) => match StoreState::named(&told.state) {
-            Some(state) if !told.ready && NodeState::Told(state).serves() => (
-                NodeState::Told(StoreState::Unreachable),
+async fn probe(client: &Client) -> (NodeState, String) {
+    let result =
+        timeout(Duration::from_millis(OTHER_NODE_PROBE_TIMEOUT_MS), client.readiness()).await;
+    match result {
+        Ok(Ok(readiness)) => match StoreState::from_name(&readiness.state) {
+            Some(state) if !readiness.ready && NodeState::Reported(state).can_serve() => (
+                NodeState::Reported(StoreState::Unreachable),
                 "it could not read from its database in time".into(),
             ),
-            Some(state) if told.ready == NodeState::Told(state).serves() => {
-                (NodeState::Told(state), "its own word".into())
+            Some(state) if readiness.ready == NodeState::Reported(state).can_serve() => {
+                (NodeState::Reported(state), "its own word".into())
             }
-            _ => (NodeState::Foreign, format!("it says {:?}", told.state)),
+            _ => (NodeState::Foreign, format!("it says {:?}", readiness.state)),
         },
         Ok(Err(error @ (ClientError::Connect { .. } | ClientError::Interrupted { .. }))) => {
-            (NodeState::Silent, error.to_string())
+            (NodeState::Unresponsive, error.to_string())
         }
         Ok(Err(error)) => (NodeState::Foreign, error.to_string()),
-        Err(_) => (NodeState::Silent, "it does not answer in time".into()),
+        Err(_) => (NodeState::Unresponsive, "it does not answer in time".into()),
     }
 }

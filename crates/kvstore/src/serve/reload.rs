@@ -1,6 +1,8 @@
-//! `Reloads`: when files are to be read again: at SIGHUP, and when their content has changed. It does not know what they hold.
+//! `ReloadWatcher`: when files are to be read again: at SIGHUP, and when their content has changed.
+//! It does not know what they hold.
 //!
-//! Kubernetes and certbot replace files without a signal. They are polled, since notifications miss swapped links and network mounts.
+//! Kubernetes and certbot replace files without a signal. They are polled, since notifications miss
+//! swapped links and network mounts.
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
@@ -11,7 +13,7 @@ use tokio::{
 
 use crate::limits::RELOAD_POLL_MS;
 
-pub(crate) struct Reloads {
+pub(crate) struct ReloadWatcher {
     files: Vec<PathBuf>,
     hangup: Signal,
     ticks: Interval,
@@ -20,9 +22,9 @@ pub(crate) struct Reloads {
     loaded: blake3::Hash,
 }
 
-impl Reloads {
+impl ReloadWatcher {
     /// To be called before the files are first read, so that no change is missed.
-    pub(crate) fn of(files: Vec<PathBuf>) -> io::Result<Self> {
+    pub(crate) fn new(files: Vec<PathBuf>) -> io::Result<Self> {
         let content = fingerprint(&files);
         let mut ticks = interval(Duration::from_millis(RELOAD_POLL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -38,13 +40,13 @@ impl Reloads {
     /// Waits for the next reason to read them. A change counts once two polls agree: files are replaced one after the other.
     pub(crate) async fn next(&mut self) {
         loop {
-            let is_asked = tokio::select! {
+            let is_signaled = tokio::select! {
                 _ = self.hangup.recv() => true,
                 _ = self.ticks.tick() => false,
             };
             let content = fingerprint(&self.files);
-            let is_settled = std::mem::replace(&mut self.polled, content) == content;
-            if is_asked || (is_settled && content != self.loaded) {
+            let is_stable = std::mem::replace(&mut self.polled, content) == content;
+            if is_signaled || (is_stable && content != self.loaded) {
                 self.loaded = content;
                 return;
             }

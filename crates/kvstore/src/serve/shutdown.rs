@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Signals within this time are one: `timeout` and others signal the process, and then its group.
-const SAME_SIGNAL: Duration = Duration::from_millis(500);
+const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Both signals, registered: none is lost from here on.
 pub(crate) struct Signals {
@@ -39,18 +39,18 @@ impl Signals {
     pub(crate) async fn watch(mut self, mut hangup: Hangup, shutdown: CancellationToken) {
         let name = tokio::select! {
             name = self.next() => name,
-            () = hangup.closes_terminal() => "SIGHUP",
+            () = hangup.terminal_closed() => "SIGHUP",
         };
         tracing::info!(signal = name, "shutting down; a second signal ends the process at once");
         shutdown.cancel();
         let first = Instant::now();
         let name = loop {
             let name = self.next().await;
-            if first.elapsed() > SAME_SIGNAL {
+            if first.elapsed() > SIGNAL_DEBOUNCE {
                 break name;
             }
         };
         log_writer::write(format!("second signal ({name}): exiting at once\n").as_bytes());
-        exit::now(Exit::Killed)
+        exit::now(Exit::Interrupted)
     }
 }

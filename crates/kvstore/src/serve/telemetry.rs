@@ -18,7 +18,7 @@ const LATENCY_BUCKETS_SECONDS: &[f64] = &[
 const GROUP_BUCKETS: &[f64] =
     &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1_024.0, 4_096.0];
 /// Histograms keep each sample until the upkeep sorts it into its bucket: this bounds their memory.
-const UPKEEP_EVERY: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts logging on stderr: text on a terminal, JSON otherwise.
 pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
@@ -86,7 +86,7 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
 
 /// Keeps the recorder's memory bounded until it is dropped.
 pub(crate) async fn upkeep(handle: PrometheusHandle) {
-    let mut tick = tokio::time::interval(UPKEEP_EVERY);
+    let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
     loop {
         tick.tick().await;
         handle.run_upkeep();

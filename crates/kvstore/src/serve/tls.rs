@@ -19,29 +19,29 @@ use tokio::{
     time::{Instant, interval},
 };
 
-pub(crate) use self::identity::{Identity, Remaining};
+pub(crate) use self::identity::{CertificateValidity, TlsIdentity};
 use self::self_signed::{CERTIFICATE, SelfSigned};
-use crate::{serve::reload::Reloads, settings::Settings};
+use crate::{serve::reload::ReloadWatcher, settings::Settings};
 
 /// The folder of a self-signed certificate in the data directory.
-const FOLDER: &str = "tls";
+const TLS_DIR: &str = "tls";
 const DAY: Duration = Duration::from_secs(86_400);
 /// How often the end of the certificate is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The certificate in use. Its files are not followed any more once this is dropped.
-pub(crate) struct Encryption {
-    identity: Arc<Identity>,
+pub(crate) struct ServerTls {
+    identity: Arc<TlsIdentity>,
     is_self_signed: bool,
     _upkeep: JoinSet<()>,
 }
 
-impl Encryption {
+impl ServerTls {
     /// The certificate that was given, if one was.
     ///
     /// # Errors
     /// Says which file can't be used, and why.
-    pub(crate) fn given(settings: &Settings) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Self>> {
         let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
         Self::start(certificate, key, false).map(Some)
     }
@@ -57,24 +57,25 @@ impl Encryption {
         if !settings.tls_self_signed {
             return Ok(None);
         }
-        let made = SelfSigned::in_folder(
-            &settings.data_dir.join(FOLDER),
+        let files = SelfSigned::load_or_generate(
+            &settings.data_dir.join(TLS_DIR),
             &addresses(address),
             host_name(),
         )
         .map_err(|error| anyhow!(error))?;
-        if made.is_new {
-            tracing::info!(certificate = %made.certificate.display(), "a self-signed certificate was made");
+        if files.is_new {
+            tracing::info!(certificate = %files.certificate.display(), "a self-signed certificate was made");
         }
-        Self::start(&made.certificate, &made.key, true).map(Some)
+        Self::start(&files.certificate, &files.key, true).map(Some)
     }
 
     fn start(certificate: &Path, key: &Path, is_self_signed: bool) -> anyhow::Result<Self> {
-        let reloads = Reloads::of(vec![certificate.to_owned(), key.to_owned()])
+        let reloads = ReloadWatcher::new(vec![certificate.to_owned(), key.to_owned()])
             .context("signals can't be caught")?;
-        let identity = Arc::new(Identity::read(certificate, key).map_err(|error| anyhow!(error))?);
+        let identity =
+            Arc::new(TlsIdentity::read(certificate, key).map_err(|error| anyhow!(error))?);
         let mut upkeep = JoinSet::new();
-        upkeep.spawn(look_after(Arc::clone(&identity), reloads));
+        upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads));
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
     }
 
@@ -85,16 +86,16 @@ impl Encryption {
     }
 
     /// Says that the certificate has expired, once it has.
-    pub(crate) fn expiry(&self) -> ListenerProblem {
+    pub(crate) fn expiry_check(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
         let problem = "its TLS certificate has expired, and clients refuse it; replace the file";
         Arc::new(move || {
-            matches!(identity.remaining(), Remaining::Nothing).then(|| problem.to_owned())
+            matches!(identity.remaining(), CertificateValidity::Expired).then(|| problem.to_owned())
         })
     }
 
     /// The file that clients have to be given, where no authority vouches for this server.
-    pub(crate) fn to_be_trusted(&self) -> Option<&Path> {
+    pub(crate) fn self_signed_path(&self) -> Option<&Path> {
         self.is_self_signed.then(|| self.identity.file())
     }
 }
@@ -102,7 +103,7 @@ impl Encryption {
 /// Where the certificate of a server with these settings is, if it has one.
 pub(crate) fn certificate_file(settings: &Settings) -> Option<PathBuf> {
     let self_signed =
-        settings.tls_self_signed.then(|| settings.data_dir.join(FOLDER).join(CERTIFICATE));
+        settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE));
     settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)
 }
 
@@ -127,42 +128,42 @@ fn host_name() -> Option<String> {
 }
 
 /// Reads the files again when they change, and says in time when the certificate ends.
-async fn look_after(identity: Arc<Identity>, mut reloads: Reloads) {
+async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatcher) {
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
         metrics::Unit::Seconds,
         "Unix time at which the server certificate expires. Requires TLS."
     );
-    let ends_at = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
-    let mut ticks = interval(LOOK_EVERY);
+    let expiry_gauge = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
+    let mut ticks = interval(EXPIRY_CHECK_INTERVAL);
     let mut warned: Option<Instant> = None;
     loop {
-        ends_at.set(identity.ends_at() as f64);
+        expiry_gauge.set(identity.not_after() as f64);
         tokio::select! {
             _ = ticks.tick() => {}
             () = reloads.next() => {
-                match identity.read_again() {
+                match identity.reload() {
                     Ok(()) => tracing::info!("the TLS certificate was read again, and new connections get it"),
                     Err(reason) => tracing::error!(reason, "the new TLS certificate is refused, and the last one stays"),
                 }
                 warned = None;
             }
         }
-        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn(&identity) {
+        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn_about_expiry(&identity) {
             warned = Some(Instant::now());
         }
     }
 }
 
 /// Warns of a certificate that ends soon, or has ended. Says whether it did.
-fn warn(identity: &Identity) -> bool {
+fn warn_about_expiry(identity: &TlsIdentity) -> bool {
     let certificate = identity.file().display();
     match identity.remaining() {
-        Remaining::Enough { .. } => return false,
-        Remaining::Little { days } => {
+        CertificateValidity::Valid { .. } => return false,
+        CertificateValidity::ExpiringSoon { days } => {
             tracing::warn!(%certificate, days, "the TLS certificate ends soon; replace the file")
         }
-        Remaining::Nothing => {
+        CertificateValidity::Expired => {
             tracing::warn!(%certificate, "the TLS certificate has expired, and clients refuse it; replace the file")
         }
     }

@@ -4,16 +4,16 @@ use std::path::PathBuf;
 
 use kvstore_service::Service;
 
-use crate::{serve::reload::Reloads, settings};
+use crate::{serve::reload::ReloadWatcher, settings};
 
 /// Takes the token from its file whenever it is to be reloaded.
-pub(crate) async fn follow(path: PathBuf, service: Service) {
-    let Ok(mut reloads) = Reloads::of(vec![path.clone()]) else { return };
+pub(crate) async fn watch(path: PathBuf, service: Service) {
+    let Ok(mut reloads) = ReloadWatcher::new(vec![path.clone()]) else { return };
     loop {
         reloads.next().await;
-        match settings::token_of_file(&path) {
+        match settings::from_file(&path) {
             Ok(token) => {
-                service.known_tokens().set_own(&token);
+                service.token_cache().set_root(&token);
                 tracing::info!(path = %path.display(), "the token was read again");
             }
             Err(error) => {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kvstore_objects::{Access, Place};
+use kvstore_objects::{ArchiveLocation, AwsSettings};
 use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
 use super::{Settings, Storage};
 
 impl Settings {
     /// Where the archive is kept, if there is one.
-    pub(crate) fn archive_place(&self) -> anyhow::Result<Option<Place>> {
+    pub(crate) fn archive_location(&self) -> anyhow::Result<Option<ArchiveLocation>> {
         self.archive.as_deref().map(str::parse).transpose().context("archive can't be used")
     }
 
@@ -42,7 +42,7 @@ impl Settings {
             }
         }
         ensure!(
-            self.archive_place()?.is_some(),
+            self.archive_location()?.is_some(),
             "{name} is set, and there is no archive without a place: give --archive"
         );
         ensure!(self.archive_every != Some(0), "archive_every is 0; give at least 1 second");
@@ -64,6 +64,6 @@ impl Settings {
 }
 
 /// What the variables of AWS's tools say about object storage.
-pub(crate) fn object_access() -> Access {
-    Access::from_variables(|name| std::env::var(name).ok())
+pub(crate) fn object_access() -> AwsSettings {
+    AwsSettings::from_variables(|name| std::env::var(name).ok())
 }

@@ -14,7 +14,9 @@ impl Settings {
         Some(BackupSchedule {
             check_database: kvstore_embedded::check_database,
             dir: self.backup_dir.clone()?,
-            every: Duration::from_secs(self.backup_every.unwrap_or(BACKUP_EVERY_SECONDS_DEFAULT)),
+            interval: Duration::from_secs(
+                self.backup_every.unwrap_or(BACKUP_EVERY_SECONDS_DEFAULT),
+            ),
             keep: self.backup_keep.unwrap_or(BACKUPS_KEPT_DEFAULT),
             free_space_floor_bytes: self.free_space_floor_mb << 20,
         })

@@ -7,7 +7,7 @@ use super::{Settings, Storage};
 
 impl Settings {
     /// Names of the settings of a database that were given.
-    fn given_of_database(&self) -> Vec<&'static str> {
+    fn postgres_settings_present(&self) -> Vec<&'static str> {
         [
             ("POSTGRES_HOST", self.postgres_host.is_some()),
             ("POSTGRES_PORT", self.postgres_port.is_some()),
@@ -27,7 +27,7 @@ impl Settings {
     }
 
     pub(super) fn check_database(&self) -> anyhow::Result<()> {
-        let parts = self.given_of_database();
+        let parts = self.postgres_settings_present();
         ensure!(
             self.database_connections >= 2,
             "database_connections is {}; give at least 2",

@@ -7,13 +7,13 @@ use clap::{Arg, Args, Command};
 use super::Settings;
 
 /// What the other verbs read besides the token.
-const CLIENT: &[&str] = &["KVSTORE_URL", "KVSTORE_RETRIES"];
+const CLIENT_VARIABLES: &[&str] = &["KVSTORE_URL", "KVSTORE_RETRIES"];
 
 /// Where a Service is called `kvstore` or `postgres`, Kubernetes gives each pod its address in these, as `tcp://10.96.0.12:8000`.
-const PORTS: &[&str] = &["KVSTORE_PORT", "POSTGRES_PORT"];
+const KUBERNETES_PORT_VARIABLES: &[&str] = &["KVSTORE_PORT", "POSTGRES_PORT"];
 
 /// Beginnings of the other names that it makes for a Service called `kvstore`.
-const OF_SERVICES: &[&str] = &["KVSTORE_SERVICE_", "KVSTORE_PORT_"];
+const KUBERNETES_PREFIXES: &[&str] = &["KVSTORE_SERVICE_", "KVSTORE_PORT_"];
 
 /// Settings whose loss would open a store or hide it behind another: an empty one is refused.
 pub(super) const NEVER_EMPTY: &[(&str, &str)] = &[
@@ -26,20 +26,21 @@ pub(super) const NEVER_EMPTY: &[(&str, &str)] = &[
 /// An argument without its variable, where that one is there and gives nothing: empty, as Compose passes one that is not set, or not meant
 /// for this program.
 pub(crate) fn without_unset_variable(argument: Arg) -> Arg {
-    let gives_nothing = argument
+    let is_ignored = argument
         .get_env()
         .and_then(|name| name.to_str())
-        .is_some_and(|name| is_emptied(name) || is_of_service(name));
-    if gives_nothing { argument.env(None) } else { argument }
+        .is_some_and(|name| is_set_to_empty(name) || is_set_by_kubernetes(name));
+    if is_ignored { argument.env(None) } else { argument }
 }
 
 /// Whether a variable is set to nothing.
-pub(super) fn is_emptied(name: &str) -> bool {
+pub(super) fn is_set_to_empty(name: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| value.is_empty())
 }
 
-fn is_of_service(name: &str) -> bool {
-    PORTS.contains(&name) && std::env::var(name).is_ok_and(|value| value.contains("://"))
+fn is_set_by_kubernetes(name: &str) -> bool {
+    KUBERNETES_PORT_VARIABLES.contains(&name)
+        && std::env::var(name).is_ok_and(|value| value.contains("://"))
 }
 
 /// Where a supervisor waits to be told that the server is ready.
@@ -54,12 +55,12 @@ pub(crate) fn journal_stream() -> Option<OsString> {
 
 /// The proxy for `https://` servers, and the hosts that are reached without it: the variables that curl reads, in its order.
 pub(crate) fn https_proxy() -> Option<(String, String)> {
-    let given = |names: [&str; 2]| {
+    let first_set = |names: [&str; 2]| {
         names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
     };
     Some((
-        given(["https_proxy", "HTTPS_PROXY"])?,
-        given(["no_proxy", "NO_PROXY"]).unwrap_or_default(),
+        first_set(["https_proxy", "HTTPS_PROXY"])?,
+        first_set(["no_proxy", "NO_PROXY"]).unwrap_or_default(),
     ))
 }
 
@@ -70,8 +71,8 @@ pub(crate) fn https_proxy() -> Option<(String, String)> {
 pub(crate) fn check_environment() -> anyhow::Result<Vec<String>> {
     let settings = Settings::augment_args(Command::new("settings"));
     let is_known = |name: &str| {
-        CLIENT.contains(&name)
-            || OF_SERVICES.iter().any(|beginning| name.starts_with(beginning))
+        CLIENT_VARIABLES.contains(&name)
+            || KUBERNETES_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             || settings
                 .get_arguments()
                 .any(|argument| argument.get_env().is_some_and(|known| known == name))

@@ -12,7 +12,7 @@ use figment::{
     value::{Dict, Value},
 };
 use kvstore_transfer::decode;
-use serde_json::Value as Written;
+use serde_json::Value as RawSetting;
 
 use super::Settings;
 
@@ -21,27 +21,27 @@ use super::Settings;
 /// # Errors
 /// Names the file, the line and the setting that can't be used.
 pub(super) fn read(path: &Path) -> anyhow::Result<Dict> {
-    let shown = path.display();
+    let file_name = path.display();
     let bytes =
-        fs::read(path).with_context(|| format!("the settings file {shown} can't be read"))?;
+        fs::read(path).with_context(|| format!("the settings file {file_name} can't be read"))?;
     let text =
-        decode(&bytes).with_context(|| format!("the settings file {shown} can't be read"))?;
-    let given: serde_json::Map<String, Written> = Toml::from_str(&text)
-        .with_context(|| format!("the settings file {shown} can't be read"))?;
+        decode(&bytes).with_context(|| format!("the settings file {file_name} can't be read"))?;
+    let given: serde_json::Map<String, RawSetting> = Toml::from_str(&text)
+        .with_context(|| format!("the settings file {file_name} can't be read"))?;
     let command =
         Settings::augment_args(Command::new("settings")).mut_args(|argument| argument.env(None));
     let mut settings = Dict::new();
     for (key, value) in &given {
-        let place = || format!("{shown}, line {}: {key} can't be used", line_of(&text, key));
+        let location = || format!("{file_name}, line {}: {key} can't be used", line_of(&text, key));
         let name = key.replace('-', "_");
-        let value = parse(&command, &name, value).with_context(place)?;
-        ensure!(settings.insert(name, value).is_none(), "{}: it is given twice", place());
+        let value = parse(&command, &name, value).with_context(location)?;
+        ensure!(settings.insert(name, value).is_none(), "{}: it is given twice", location());
     }
     Ok(settings)
 }
 
 /// A value as the flag of its setting reads it.
-fn parse(command: &Command, name: &str, given: &Written) -> anyhow::Result<Value> {
+fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Value> {
     let flag = format!("--{}", name.replace('_', "-"));
     // A settings file names no other.
     let Some(argument) =
@@ -49,7 +49,7 @@ fn parse(command: &Command, name: &str, given: &Written) -> anyhow::Result<Value
     else {
         return Err(unknown(command, &flag, given));
     };
-    let text = written(argument, given)?;
+    let text = to_flag_value(argument, given)?;
     if !argument.get_action().takes_values() {
         return Ok(text.parse::<bool>().context("it must be true or false")?.into());
     }
@@ -59,34 +59,34 @@ fn parse(command: &Command, name: &str, given: &Written) -> anyhow::Result<Value
     let matches = command
         .clone()
         .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
-        .map_err(|error| said(&error))?;
+        .map_err(|error| to_single_line(&error))?;
     let settings =
         Value::serialize(Settings::from_arg_matches(&matches)?)?.into_dict().unwrap_or_default();
     settings.get(name).cloned().context("it has no value")
 }
 
 /// A value as it would be written behind a flag.
-fn written(argument: &Arg, given: &Written) -> anyhow::Result<String> {
+fn to_flag_value(argument: &Arg, given: &RawSetting) -> anyhow::Result<String> {
     match given {
-        Written::String(text) => Ok(text.clone()),
-        Written::Array(items) if argument.get_value_delimiter().is_some() => {
+        RawSetting::String(text) => Ok(text.clone()),
+        RawSetting::Array(items) if argument.get_value_delimiter().is_some() => {
             let items: Vec<_> =
-                items.iter().map(|item| written(argument, item)).collect::<Result<_, _>>()?;
+                items.iter().map(|item| to_flag_value(argument, item)).collect::<Result<_, _>>()?;
             Ok(items.join(","))
         }
-        Written::Array(_) => Err(anyhow!("it takes one value, and no list")),
-        Written::Object(_) => Err(anyhow!("it takes a value, and no table or date")),
+        RawSetting::Array(_) => Err(anyhow!("it takes one value, and no list")),
+        RawSetting::Object(_) => Err(anyhow!("it takes a value, and no table or date")),
         other => Ok(other.to_string()),
     }
 }
 
-fn unknown(command: &Command, flag: &str, given: &Written) -> anyhow::Error {
+fn unknown(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {
     if given.is_object() {
         return anyhow!("settings stand in no table: take the line in brackets away");
     }
-    let refused = command.clone().try_get_matches_from(["settings", flag]).err();
+    let parse_error = command.clone().try_get_matches_from(["settings", flag]).err();
     let nearest =
-        refused.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
+        parse_error.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
             ContextValue::String(flag) => Some(flag.trim_start_matches('-').replace('-', "_")),
             _ => None,
         });
@@ -97,7 +97,7 @@ fn unknown(command: &Command, flag: &str, given: &Written) -> anyhow::Error {
 }
 
 /// What the parser of flags says, on one line.
-fn said(error: &clap::Error) -> anyhow::Error {
+fn to_single_line(error: &clap::Error) -> anyhow::Error {
     let text = error.to_string();
     let text = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
     anyhow!("{}", text.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -105,12 +105,12 @@ fn said(error: &clap::Error) -> anyhow::Error {
 
 /// The line on which a key stands.
 fn line_of(text: &str, key: &str) -> usize {
-    let marks = ['"', '\'', '[', ' ', '\t'];
-    let is_there = |line: &str| {
-        let rest = line.trim_start_matches(marks).strip_prefix(key);
-        rest.is_some_and(|rest| rest.trim_start_matches(marks).starts_with(['=', ']', '.']))
+    let padding = ['"', '\'', '[', ' ', '\t'];
+    let defines_key = |line: &str| {
+        let rest = line.trim_start_matches(padding).strip_prefix(key);
+        rest.is_some_and(|rest| rest.trim_start_matches(padding).starts_with(['=', ']', '.']))
     };
-    text.lines().position(is_there).map_or(1, |before| before + 1)
+    text.lines().position(defines_key).map_or(1, |before| before + 1)
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_taken_in_each_form_that_people_write() {
+    fn settings_file_accepts_alternative_spellings_and_encodings() {
         let expected =
             read_text("memory_mb = 1024\ncors_origins = [\"https://a\", \"https://b\"]\ninsecure_no_auth = true\n").expect("settings");
         assert_eq!(expected.len(), 3);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_named_with_its_line_and_a_cure() {
+    fn invalid_setting_error_includes_line_number_and_hint() {
         for (content, expected) in [
             (
                 &b"log = \"info\"\nmemory_md = 100"[..],
@@ -160,8 +160,12 @@ mod tests {
             (b"config = \"other.toml\"", "no such setting"),
             (b"port = 1\n# f\xfcr alle", "line 2 is not UTF-8; save the file as UTF-8"),
         ] {
-            let said = format!("{:#}", read_text(content).expect_err("it can't be used"));
-            assert!(said.contains(expected), "{:?} said {said}", String::from_utf8_lossy(content));
+            let message = format!("{:#}", read_text(content).expect_err("it can't be used"));
+            assert!(
+                message.contains(expected),
+                "{:?} said {message}",
+                String::from_utf8_lossy(content)
+            );
         }
     }
 }

@@ -8,7 +8,7 @@ use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
 use super::{Migrate, Storage, parse_listen, parse_mib};
-use crate::span::parse_seconds;
+use crate::duration::parse_seconds;
 
 const GENERAL: &str = "General settings";
 const NETWORK: &str = "Network";

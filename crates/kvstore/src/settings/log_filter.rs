@@ -5,7 +5,7 @@ use anyhow::bail;
 use tracing_subscriber::filter::LevelFilter;
 
 /// What is logged besides the targets that are named, where no level is given for the rest.
-const REST: &str = "warn";
+const DEFAULT_LEVEL: &str = "warn";
 /// Names of levels in syslog, Python and elsewhere, and those of `tracing`.
 const SYNONYMS: &[(&str, &str)] = &[
     ("warning", "warn"),
@@ -23,11 +23,11 @@ const SYNONYMS: &[(&str, &str)] = &[
 pub(super) fn parse(text: &str) -> anyhow::Result<String> {
     let text = text.trim().trim_matches(['"', '\'']);
     let mut directives = Vec::new();
-    let mut has_rest = false;
+    let mut has_default = false;
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let directive = match (level(part), part.rsplit_once('=')) {
             (Some(level), _) => {
-                has_rest = true;
+                has_default = true;
                 Some(level)
             }
             // The `=` in `[span{field=value}]` is not the one before a level.
@@ -48,8 +48,8 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
             "the log level is empty; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or leave it out"
         );
     }
-    if !has_rest {
-        directives.insert(0, REST.to_owned());
+    if !has_default {
+        directives.insert(0, DEFAULT_LEVEL.to_owned());
     }
     Ok(directives.join(","))
 }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_taken_as_people_write_them() {
+    fn common_level_spellings_are_accepted() {
         for (text, filter) in [
             ("info", "info"),
             ("warning", "warn"),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_level_is_refused_by_its_name() {
+    fn invalid_level_error_names_the_invalid_part() {
         for text in [
             "verbose",
             "Info.",
@@ -100,9 +100,12 @@ mod tests {
             "kvstore_api=loud",
             "kvstore_api=",
         ] {
-            let said = parse(text).expect_err(text).to_string();
+            let message = parse(text).expect_err(text).to_string();
             let part = text.rsplit(',').next().expect("a part");
-            assert!(said.contains(part) && said.contains("KVSTORE_LOG"), "{text:?} said {said}");
+            assert!(
+                message.contains(part) && message.contains("KVSTORE_LOG"),
+                "{text:?} said {message}"
+            );
         }
         for text in ["", " ", ",", "\"\""] {
             assert!(parse(text).expect_err("nothing").to_string().contains("empty"), "{text:?}");

@@ -8,7 +8,7 @@ use super::{Settings, Storage};
 
 use crate::limits::OTHER_NODES_MAX;
 
-const NAME: &str = "REPLICA_NODES";
+const VARIABLE: &str = "REPLICA_NODES";
 /// With one more node, no more of them may fail.
 const CLUSTER_SIZES: [usize; 2] = [3, 5];
 
@@ -18,7 +18,7 @@ const SECRET_BYTES_MIN: usize = 16;
 /// An element of the JSON form.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Element {
+struct NodeEntry {
     url: String,
 }
 
@@ -33,10 +33,10 @@ impl Settings {
             Storage::Postgres => {}
         }
         let own = self.node_url.as_deref().and_then(|url| self.client(url).ok());
-        let nodes = self.named_nodes(own.as_ref())?;
+        let nodes = self.configured_nodes(own.as_ref())?;
         ensure!(
             nodes.len() <= OTHER_NODES_MAX,
-            "{NAME} names {} other nodes; give at most {OTHER_NODES_MAX}",
+            "{VARIABLE} names {} other nodes; give at most {OTHER_NODES_MAX}",
             nodes.len()
         );
         Ok(nodes)
@@ -52,7 +52,7 @@ impl Settings {
             Storage::Postgres => return Ok(None),
         }
         let mut nodes: Vec<_> =
-            self.named_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
+            self.configured_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
         if nodes.is_empty() {
             return Ok(None);
         }
@@ -67,12 +67,12 @@ impl Settings {
         nodes.sort();
         ensure!(
             CLUSTER_SIZES.contains(&nodes.len()),
-            "{NAME} names {}; a cluster has three or five nodes, each of which is given all of them",
+            "{VARIABLE} names {}; a cluster has three or five nodes, each of which is given all of them",
             if nodes.len() == 1 { "one node".to_owned() } else { format!("{} nodes", nodes.len()) }
         );
-        let is_off_loopback = !self.listen.ip().is_loopback();
+        let is_non_loopback = !self.listen.ip().is_loopback();
         ensure!(
-            !is_off_loopback || self.cluster_secret.is_some(),
+            !is_non_loopback || self.cluster_secret.is_some(),
             "other machines can reach this address: give all nodes of the cluster one KVSTORE_CLUSTER_SECRET"
         );
         Ok(Some(nodes))
@@ -101,7 +101,7 @@ impl Settings {
     }
 
     /// The nodes of the setting, each once, in its order.
-    fn named_nodes(&self, without: Option<&Client>) -> anyhow::Result<Vec<Client>> {
+    fn configured_nodes(&self, excluded: Option<&Client>) -> anyhow::Result<Vec<Client>> {
         let Some(text) =
             self.replica_nodes.as_deref().map(str::trim).filter(|text| !text.is_empty())
         else {
@@ -109,8 +109,8 @@ impl Settings {
         };
         let mut nodes: Vec<Client> = Vec::new();
         for url in urls(text)? {
-            let node = self.client(&url).with_context(|| format!("{NAME} can't be used"))?;
-            if without.into_iter().chain(&nodes).all(|known| known.url() != node.url()) {
+            let node = self.client(&url).with_context(|| format!("{VARIABLE} can't be used"))?;
+            if excluded.into_iter().chain(&nodes).all(|known| known.url() != node.url()) {
                 nodes.push(node);
             }
         }
@@ -120,11 +120,8 @@ impl Settings {
 
 fn urls(text: &str) -> anyhow::Result<Vec<String>> {
     if text.starts_with('[') && text.ends_with(']') {
-        let elements: Vec<Element> = serde_json::from_str(text).with_context(|| {
-            format!(
-                "{NAME} is not a JSON array of {{\"url\": ...}}, or host:port with commas between"
-            )
-        })?;
+        let elements: Vec<NodeEntry> = serde_json::from_str(text)
+            .with_context(|| format!("{VARIABLE} is not a JSON array of {{\"url\": ...}}, or host:port with commas between"))?;
         return Ok(elements.into_iter().map(|element| element.url).collect());
     }
     Ok(text.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect())
@@ -145,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_taken_in_each_form_that_people_write() {
+    fn node_list_accepts_comma_separated_and_json_formats() {
         let expected = ["http://n2:8000", "http://n3"];
         for text in [
             "n2:8000,n3",
@@ -168,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_has_three_or_five_nodes_that_know_its_secret() {
+    fn cluster_requires_three_or_five_nodes_and_a_secret() {
         let cluster = |nodes: &str, node_url: Option<&str>, listen: &str, secret: Option<&str>| {
             let settings = Settings {
                 replica_nodes: Some(nodes.into()),
@@ -195,17 +192,18 @@ mod tests {
                 .to_string()
                 .contains("2 nodes")
         );
-        let said = cluster("n1,n2,n3", None, "0.0.0.0:1", None).expect_err("no secret").to_string();
-        assert!(said.contains("KVSTORE_CLUSTER_SECRET"), "{said}");
+        let message =
+            cluster("n1,n2,n3", None, "0.0.0.0:1", None).expect_err("no secret").to_string();
+        assert!(message.contains("KVSTORE_CLUSTER_SECRET"), "{message}");
     }
 
     #[test]
-    fn what_names_no_node_is_refused_by_the_name_of_the_setting() {
+    fn invalid_node_list_error_names_the_setting() {
         for text in
             ["ftp://n2", "n2:99999", "n2/?x=1", "[\"n2\"]", "[{\"url\": \"n2\", \"port\": 1}]"]
         {
-            let said = format!("{:#}", parsed(text, None).expect_err(text));
-            assert!(said.starts_with(NAME), "{text} said {said}");
+            let message = format!("{:#}", parsed(text, None).expect_err(text));
+            assert!(message.starts_with(VARIABLE), "{text} said {message}");
         }
         let many =
             (0..=OTHER_NODES_MAX).map(|node| format!("n{node}")).collect::<Vec<_>>().join(",");

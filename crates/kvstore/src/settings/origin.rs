@@ -1,11 +1,12 @@
-//! Where each setting in force came from. It goes through the same layers as `Given::resolve`, from the heaviest down.
+//! Where each setting in force came from. It goes through the same layers as
+//! `SettingsArgs::resolve`, from the heaviest down.
 
 use std::{fmt, path::PathBuf};
 
 use clap::{Args, Command, parser::ValueSource};
 use serde_json::Value;
 
-use super::{Given, Settings, file};
+use super::{Settings, SettingsArgs, file};
 
 /// What stands for a secret that is set.
 const HIDDEN: &str = "(hidden)";
@@ -41,7 +42,7 @@ impl fmt::Display for Origin {
 
 /// A setting with its value, if it has one, and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Explained {
+pub(crate) struct EffectiveSetting {
     pub(crate) name: String,
     pub(crate) value: Option<String>,
     pub(crate) origin: Origin,
@@ -51,10 +52,13 @@ pub(crate) struct Explained {
 ///
 /// # Errors
 /// The settings have a form that can't be shown, which is a mistake in this program.
-pub(crate) fn explain(given: &Given, settings: &Settings) -> anyhow::Result<Vec<Explained>> {
+pub(crate) fn explain(
+    args: &SettingsArgs,
+    settings: &Settings,
+) -> anyhow::Result<Vec<EffectiveSetting>> {
     let values = serde_json::to_value(settings)?;
     let file =
-        given.file().map(|path| Ok::<_, anyhow::Error>((path, file::read(path)?))).transpose()?;
+        args.file().map(|path| Ok::<_, anyhow::Error>((path, file::read(path)?))).transpose()?;
     let flags = Settings::augment_args(Command::new("settings"));
     let explained =
         flags.get_arguments().filter(|argument| !argument.is_hide_set()).map(|argument| {
@@ -63,7 +67,7 @@ pub(crate) fn explain(given: &Given, settings: &Settings) -> anyhow::Result<Vec<
                 .get_env()
                 .map(|name| name.to_string_lossy().into_owned())
                 .unwrap_or_default();
-            let origin = match given.source(name) {
+            let origin = match args.source(name) {
                 Some(ValueSource::CommandLine) => {
                     Origin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
                 }
@@ -76,15 +80,15 @@ pub(crate) fn explain(given: &Given, settings: &Settings) -> anyhow::Result<Vec<
                 },
             };
             let value = match name {
-                "config" => given.file().map(|path| path.display().to_string()),
-                name => values.get(name).and_then(shown),
+                "config" => args.file().map(|path| path.display().to_string()),
+                name => values.get(name).and_then(display_value),
             };
             let value = match name {
                 "redis_url" => value.map(|url| without_password(&url)),
                 _ if argument.is_hide_env_values_set() => value.map(|_| HIDDEN.to_owned()),
                 _ => value,
             };
-            Explained { name: name.to_owned(), value, origin }
+            EffectiveSetting { name: name.to_owned(), value, origin }
         });
     Ok(explained.collect())
 }
@@ -105,12 +109,14 @@ fn without_password(url: &str) -> String {
 }
 
 /// A value as it would be given.
-fn shown(value: &Value) -> Option<String> {
+fn display_value(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
         Value::Array(items) if items.is_empty() => None,
-        Value::Array(items) => Some(items.iter().filter_map(shown).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => {
+            Some(items.iter().filter_map(display_value).collect::<Vec<_>>().join(","))
+        }
         other => Some(other.to_string()),
     }
 }
@@ -121,14 +127,14 @@ mod tests {
 
     #[test]
     fn no_password_is_shown() {
-        for (url, shown) in [
+        for (url, expected) in [
             ("redis://127.0.0.1:6379/1", "redis://127.0.0.1:6379/1"),
             ("redis://:secret@host", "redis://:(hidden)@host"),
             ("redis://user:se:cr@et@host:1/2", "redis://user:(hidden)@host:1/2"),
             ("redis://:se/cret@host", "(hidden)"),
             ("secret", "(hidden)"),
         ] {
-            assert_eq!(without_password(url), shown, "of {url}");
+            assert_eq!(without_password(url), expected, "of {url}");
         }
     }
 }

@@ -30,9 +30,9 @@ impl Settings {
             }
             _ => {}
         }
-        let has_two = self.tls_self_signed && self.tls_cert.is_some();
+        let has_both = self.tls_self_signed && self.tls_cert.is_some();
         ensure!(
-            !has_two,
+            !has_both,
             "--tls-self-signed makes a certificate, and --tls-cert gives one; leave one of them out"
         );
         Ok(())

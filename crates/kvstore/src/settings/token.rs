@@ -16,7 +16,7 @@ fn check(token: &str) -> anyhow::Result<()> {
 }
 
 /// The token that a file holds, without the end of its line.
-pub(crate) fn of_file(path: &Path) -> anyhow::Result<String> {
+pub(crate) fn from_file(path: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("the token can't be read from {}", path.display()))?;
     let token = text.trim().to_owned();
@@ -29,7 +29,7 @@ impl Settings {
     pub(super) fn read_token_file(&mut self) -> anyhow::Result<()> {
         if let Some(path) = &self.token_file {
             ensure!(self.token.is_none(), "give KVSTORE_TOKEN or KVSTORE_TOKEN_FILE, not both");
-            self.token = Some(of_file(path)?);
+            self.token = Some(from_file(path)?);
         }
         Ok(())
     }

@@ -9,10 +9,10 @@ pub(super) fn style(template: &str) -> ProgressStyle {
 }
 
 /// A bar of records that are `doing` something.
-pub(crate) fn counted(total: u64, doing: &'static str) -> ProgressBar {
+pub(crate) fn counted(total: u64, label: &'static str) -> ProgressBar {
     ProgressBar::new(total)
         .with_style(style("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records "))
-        .with_message(doing)
+        .with_message(label)
 }
 
 pub(crate) fn message() -> ProgressBar {

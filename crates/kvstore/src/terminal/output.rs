@@ -16,11 +16,11 @@ use serde::Serialize;
 const TABLE_COLUMNS_MIN: u16 = 80;
 
 /// How often it is looked whether stdout is read still.
-const CLOSED_INTERVAL: Duration = Duration::from_millis(250);
+const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The output format of `list`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Form {
+pub(crate) enum OutputFormat {
     /// A table in which long keys and values are truncated
     Table,
     /// One line per entry, with the key and value separated by a tab and control characters escaped
@@ -34,11 +34,11 @@ pub(crate) enum Form {
 pub(crate) struct OutputArgs {
     /// Output format [default: text]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<AnswerForm>,
+    output: Option<ResultFormat>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum AnswerForm {
+enum ResultFormat {
     /// Human-readable text
     Text,
     /// A JSON document
@@ -47,7 +47,7 @@ enum AnswerForm {
 
 impl OutputArgs {
     pub(crate) fn is_json(&self) -> bool {
-        self.output == Some(AnswerForm::Json)
+        self.output == Some(ResultFormat::Json)
     }
 }
 
@@ -74,12 +74,13 @@ pub(crate) fn table(header: &[&str]) -> Table {
 pub(crate) async fn closed() -> io::Error {
     loop {
         let stdout = io::stdout();
-        let mut waiting = [PollFd::new(&stdout, PollFlags::empty())];
-        let found = poll(&mut waiting, Some(&Timespec::default()));
-        if found.is_ok() && waiting.iter().any(|found| found.revents().contains(PollFlags::ERR)) {
+        let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
+        let polled = poll(&mut poll_fds, Some(&Timespec::default()));
+        if polled.is_ok() && poll_fds.iter().any(|polled| polled.revents().contains(PollFlags::ERR))
+        {
             return io::ErrorKind::BrokenPipe.into();
         }
-        tokio::time::sleep(CLOSED_INTERVAL).await;
+        tokio::time::sleep(CLOSED_POLL_INTERVAL).await;
     }
 }
 

@@ -7,19 +7,21 @@ use std::{
 
 use clap::ValueEnum;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
-use kvstore_transfer::{Amount, Items, Total, escape_for_terminal, escape_json};
+use kvstore_transfer::{
+    ProgressAmount, ProgressTotal, ProgressUnit, escape_for_terminal, escape_json,
+};
 use serde::Serialize;
 
 use super::bar;
 
 /// Between two lines for a program.
-const LINE_EVERY: Duration = Duration::from_secs(1);
+const JSON_LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two frames for a person.
-const FRAME_EVERY: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a command reports its progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Shown {
+pub(crate) enum ProgressMode {
     /// Show a progress bar if stderr is a terminal
     Auto,
     /// Write one line of JSON per second to stderr
@@ -29,19 +31,19 @@ pub(crate) enum Shown {
 }
 
 pub(crate) struct Progress {
-    teller: Teller,
-    items: Items,
-    total: Total,
+    printer: StatusPrinter,
+    items: ProgressUnit,
+    total: ProgressTotal,
     started: Instant,
     /// What was there when it started: a transfer that is resumed does not begin at nothing, but its rate does.
-    before: Amount,
+    initial: ProgressAmount,
     last_line: Instant,
     last_frame: Option<Instant>,
 }
 
 /// A line for a program. What it does not count it does not name.
 #[derive(Serialize)]
-struct Line<'a> {
+struct ProgressLine<'a> {
     event: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     entries: Option<u64>,
@@ -67,60 +69,70 @@ struct Line<'a> {
 }
 
 impl Progress {
-    pub(crate) fn start(shown: Shown, items: Items, total: Total, before: Amount) -> Self {
-        let bar =
-            if shown == Shown::Auto { ProgressBar::no_length() } else { ProgressBar::hidden() };
+    pub(crate) fn start(
+        mode: ProgressMode,
+        items: ProgressUnit,
+        total: ProgressTotal,
+        initial: ProgressAmount,
+    ) -> Self {
+        let bar = if mode == ProgressMode::Auto {
+            ProgressBar::no_length()
+        } else {
+            ProgressBar::hidden()
+        };
         let now = Instant::now();
         Self {
-            teller: Teller { shown, bar },
+            printer: StatusPrinter { mode, bar },
             items,
             total,
             started: now,
-            before,
+            initial,
             last_line: now,
             last_frame: None,
         }
     }
 
     /// How much there is was found out, or turned out to be something else.
-    pub(crate) fn set_total(&mut self, total: Total) {
+    pub(crate) fn set_total(&mut self, total: ProgressTotal) {
         self.total = total;
     }
 
     /// What came before is done, and something else begins.
-    pub(crate) fn begin(&mut self, items: Items, total: Total) {
+    pub(crate) fn begin_phase(&mut self, items: ProgressUnit, total: ProgressTotal) {
         (self.items, self.total) = (items, total);
-        (self.started, self.before) = (Instant::now(), Amount::default());
+        (self.started, self.initial) = (Instant::now(), ProgressAmount::default());
     }
 
     /// Takes note of what was moved. To be called at least once a second, and as often as one likes.
-    pub(crate) fn at(&mut self, amount: Amount) {
-        if !self.teller.bar.is_hidden()
-            && self.last_frame.is_none_or(|last| last.elapsed() >= FRAME_EVERY)
+    pub(crate) fn update(&mut self, amount: ProgressAmount) {
+        if !self.printer.bar.is_hidden()
+            && self.last_frame.is_none_or(|last| last.elapsed() >= REDRAW_INTERVAL)
         {
             self.last_frame = Some(Instant::now());
             self.draw(amount);
         }
-        if self.last_line.elapsed() >= LINE_EVERY {
+        if self.last_line.elapsed() >= JSON_LINE_INTERVAL {
             self.last_line = Instant::now();
-            self.line("progress", amount);
+            self.print_json_line("progress", amount);
         }
     }
 
     /// What matters most comes first: a narrow terminal cuts the message off.
-    fn draw(&self, amount: Amount) {
-        let (took, done) = (self.started.elapsed(), self.total.done(amount));
-        let mut parts = vec![match self.seconds_left(amount, took) {
+    fn draw(&self, amount: ProgressAmount) {
+        let (elapsed, done) = (self.started.elapsed(), self.total.completed_and_total(amount));
+        let mut parts = vec![match self.seconds_left(amount, elapsed) {
             Some(left) => format!("{:#} left", HumanDuration(Duration::from_secs(left))),
             None if done.is_some() => "? left".to_owned(),
-            None => format!("{:#}", HumanDuration(took)),
+            None => format!("{:#}", HumanDuration(elapsed)),
         }];
         let (bytes, (items_per_second, bytes_per_second)) =
-            (HumanBytes(amount.bytes), self.rates(amount, took));
+            (HumanBytes(amount.bytes), self.rates(amount, elapsed));
         parts.push(match (&self.total, done) {
-            (Total::Bytes(all), _) => format!("{bytes}/{}", HumanBytes(*all)),
-            (Total::Keys { .. }, Some((done, all))) => {
-                format!("{}/{} keys", HumanCount(done), HumanCount(all))
+            (ProgressTotal::Bytes(total_count), _) => {
+                format!("{bytes}/{}", HumanBytes(*total_count))
+            }
+            (ProgressTotal::Keys { .. }, Some((done, total_count))) => {
+                format!("{}/{} keys", HumanCount(done), HumanCount(total_count))
             }
             _ => bytes.to_string(),
         });
@@ -128,101 +140,107 @@ impl Progress {
             format!("{} {items}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))
         }));
         parts.push(format!("{}/s", HumanBytes(bytes_per_second)));
-        let bar = &self.teller.bar;
+        let bar = &self.printer.bar;
         bar.set_style(bar::style(if done.is_some() {
             "{bar:10} {percent:>3} %  {wide_msg} "
         } else {
             "{wide_msg} "
         }));
-        let (done, all) = done.unwrap_or_default();
+        let (done, total_count) = done.unwrap_or_default();
         bar.update(|state| {
-            state.set_len(all);
+            state.set_len(total_count);
             state.set_pos(done);
         });
         bar.set_message(parts.join("  "));
     }
 
     /// Items and bytes per second.
-    fn rates(&self, amount: Amount, took: Duration) -> (u64, u64) {
-        let rate = |now: u64, before| per_second(now.saturating_sub(before), took);
-        (rate(amount.entries, self.before.entries), rate(amount.bytes, self.before.bytes))
+    fn rates(&self, amount: ProgressAmount, elapsed: Duration) -> (u64, u64) {
+        let rate = |now: u64, initial| per_second(now.saturating_sub(initial), elapsed);
+        (rate(amount.entries, self.initial.entries), rate(amount.bytes, self.initial.bytes))
     }
 
     /// The end, well or not.
-    pub(crate) fn end(&mut self, amount: Amount) {
-        self.teller.bar.finish_and_clear();
-        self.line("end", amount);
+    pub(crate) fn end(&mut self, amount: ProgressAmount) {
+        self.printer.bar.finish_and_clear();
+        self.print_json_line("end", amount);
     }
 
     /// For messages beside the progress.
-    pub(crate) fn teller(&self) -> Teller {
-        self.teller.clone()
+    pub(crate) fn printer(&self) -> StatusPrinter {
+        self.printer.clone()
     }
 
-    fn line(&self, event: &str, amount: Amount) {
-        if self.teller.shown != Shown::Json {
+    fn print_json_line(&self, event: &str, amount: ProgressAmount) {
+        if self.printer.mode != ProgressMode::Json {
             return;
         }
-        let (took, done) = (self.started.elapsed(), self.total.done(amount));
-        let (items_per_second, bytes_per_second) = self.rates(amount, took);
+        let (elapsed, done) = (self.started.elapsed(), self.total.completed_and_total(amount));
+        let (items_per_second, bytes_per_second) = self.rates(amount, elapsed);
         let (keys, keys_total) =
-            if let Total::Keys { .. } = self.total { done.unzip() } else { (None, None) };
-        let counted = |items: Items, number: u64| (self.items == items).then_some(number);
-        self.teller.json(&Line {
+            if let ProgressTotal::Keys { .. } = self.total { done.unzip() } else { (None, None) };
+        let counted = |items: ProgressUnit, number: u64| (self.items == items).then_some(number);
+        self.printer.json(&ProgressLine {
             event,
-            entries: counted(Items::Entries, amount.entries),
-            records: counted(Items::Records, amount.entries),
+            entries: counted(ProgressUnit::Entries, amount.entries),
+            records: counted(ProgressUnit::Records, amount.entries),
             bytes: amount.bytes,
-            bytes_total: if let Total::Bytes(bytes) = self.total { Some(bytes) } else { None },
-            keys,
-            keys_total,
-            records_total: if let (Items::Records, Total::Items(_)) = (self.items, &self.total) {
-                done.map(|(_, all)| all)
+            bytes_total: if let ProgressTotal::Bytes(bytes) = self.total {
+                Some(bytes)
             } else {
                 None
             },
-            seconds: (took.as_secs_f64() * 1000.0).round() / 1000.0,
-            entries_per_second: counted(Items::Entries, items_per_second),
-            records_per_second: counted(Items::Records, items_per_second),
+            keys,
+            keys_total,
+            records_total: if let (ProgressUnit::Records, ProgressTotal::Items(_)) =
+                (self.items, &self.total)
+            {
+                done.map(|(_, total_count)| total_count)
+            } else {
+                None
+            },
+            seconds: (elapsed.as_secs_f64() * 1000.0).round() / 1000.0,
+            entries_per_second: counted(ProgressUnit::Entries, items_per_second),
+            records_per_second: counted(ProgressUnit::Records, items_per_second),
             bytes_per_second,
-            seconds_left: self.seconds_left(amount, took),
+            seconds_left: self.seconds_left(amount, elapsed),
         });
     }
 
     /// At the rate so far; nothing where no total is known, or nothing was moved yet.
-    fn seconds_left(&self, amount: Amount, took: Duration) -> Option<u64> {
-        let (done, all) = self.total.done(amount)?;
-        let before = match self.total {
-            Total::Bytes(_) => self.before.bytes,
-            Total::Items(_) => self.before.entries,
-            Total::Keys { .. } | Total::Unknown => 0,
+    fn seconds_left(&self, amount: ProgressAmount, elapsed: Duration) -> Option<u64> {
+        let (done, total_count) = self.total.completed_and_total(amount)?;
+        let initial = match self.total {
+            ProgressTotal::Bytes(_) => self.initial.bytes,
+            ProgressTotal::Items(_) => self.initial.entries,
+            ProgressTotal::Keys { .. } | ProgressTotal::Unknown => 0,
         };
-        let rate = per_second(done.saturating_sub(before), took);
-        (rate > 0).then(|| all.saturating_sub(done).div_ceil(rate))
+        let rate = per_second(done.saturating_sub(initial), elapsed);
+        (rate > 0).then(|| total_count.saturating_sub(done).div_ceil(rate))
     }
 }
 
-fn per_second(amount: u64, took: Duration) -> u64 {
-    (amount as f64 / took.as_secs_f64().max(0.001)) as u64
+fn per_second(amount: u64, elapsed: Duration) -> u64 {
+    (amount as f64 / elapsed.as_secs_f64().max(0.001)) as u64
 }
 
 /// Says things on stderr without breaking the bar, and as JSON to a program.
 #[derive(Clone)]
-pub(crate) struct Teller {
-    shown: Shown,
+pub(crate) struct StatusPrinter {
+    mode: ProgressMode,
     bar: ProgressBar,
 }
 
 #[derive(Serialize)]
-struct Message<'a> {
+struct MessageLine<'a> {
     event: &'a str,
     text: &'a str,
 }
 
-impl Teller {
-    pub(crate) fn say(&self, text: &str) {
-        if self.shown == Shown::Json {
-            self.json(&Message { event: "message", text });
+impl StatusPrinter {
+    pub(crate) fn print(&self, text: &str) {
+        if self.mode == ProgressMode::Json {
+            self.json(&MessageLine { event: "message", text });
         } else {
             // Nothing is left to do if stderr is closed.
             self.bar.suspend(|| drop(writeln!(io::stderr(), "{}", escape_for_terminal(text))));
@@ -230,8 +248,8 @@ impl Teller {
     }
 
     /// Does something on the terminal while the bar is away.
-    pub(crate) fn suspend<T>(&self, what: impl FnOnce() -> T) -> T {
-        self.bar.suspend(what)
+    pub(crate) fn suspend<T>(&self, action: impl FnOnce() -> T) -> T {
+        self.bar.suspend(action)
     }
 
     fn json(&self, line: &impl Serialize) {

@@ -7,8 +7,8 @@ mod tls;
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use kvstore_net::{
-    Closing, ConnectionLimit, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves,
-    Stream, Tls, Watch, listen,
+    AllowedRequests, ConnectionCloser, ConnectionLimit, ConnectionPermit, GuardedIo,
+    ListenerOptions, Protocol, RequestTracker, SendTimeouts, Stream, Tls, listen,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -23,53 +23,60 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Two lines have a meaning: `wait` is answered once the server stops, and `hang` never.
-struct Lines {
-    begun: Arc<Semaphore>,
-    stops: CancellationToken,
+struct EchoProtocol {
+    started: Arc<Semaphore>,
+    shutting_down: CancellationToken,
 }
 
-impl Protocol for Lines {
-    async fn serve(&self, stream: Stream, place: Place, serves: Serves, closing: &Closing) {
-        let watch = Arc::new(Watch::new(&place));
-        let timeouts = SendTimeouts { answer: HOUR, endless: HOUR };
-        let mut io = BufReader::new(GuardedIo::new(stream, Arc::clone(&watch), timeouts, |_| true));
+impl Protocol for EchoProtocol {
+    async fn serve(
+        &self,
+        stream: Stream,
+        permit: ConnectionPermit,
+        serves: AllowedRequests,
+        closer: &ConnectionCloser,
+    ) {
+        let tracker = Arc::new(RequestTracker::new(&permit));
+        let timeouts = SendTimeouts { response: HOUR, streaming: HOUR };
+        let mut io =
+            BufReader::new(GuardedIo::new(stream, Arc::clone(&tracker), timeouts, |_| true));
         let finish = CancellationToken::new();
         let mut session = Box::pin(async {
             let mut line = String::new();
             while tokio::select! { read = io.read_line(&mut line) => read.unwrap() > 0, () = finish.cancelled() => false }
             {
-                watch.begin();
-                self.begun.add_permits(1);
+                tracker.start_request();
+                self.started.add_permits(1);
                 match line.trim() {
-                    "wait" => self.stops.cancelled().await,
+                    "wait" => self.shutting_down.cancelled().await,
                     "hang" => std::future::pending().await,
                     _ => {}
                 }
-                watch.answered(false);
-                watch.seat.ended();
+                tracker.start_response(false);
+                tracker.state.mark_idle();
                 io.write_all(format!("{serves:?} {line}").as_bytes()).await.unwrap();
                 line.clear();
             }
         });
-        closing.drive(&place, &watch, &mut session, |_| finish.cancel()).await;
+        closer.drive(&permit, &tracker, &mut session, |_| finish.cancel()).await;
     }
 
-    fn refusal(&self) -> Vec<u8> {
+    fn overload_response(&self) -> Vec<u8> {
         b"full\n".to_vec()
     }
 
-    fn refusal_without_tls(&self) -> Vec<u8> {
+    fn tls_required_response(&self) -> Vec<u8> {
         b"not without TLS\n".to_vec()
     }
 
     fn stop_waiting(&self) {
-        self.stops.cancel();
+        self.shutting_down.cancel();
     }
 }
 
 struct Server {
     address: SocketAddr,
-    begun: Arc<Semaphore>,
+    started: Arc<Semaphore>,
     shutdown: CancellationToken,
     task: JoinHandle<usize>,
 }
@@ -90,83 +97,88 @@ impl Server {
 
     async fn listen(options: ListenerOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, shutdown, begun) =
+        let (address, shutdown, started) =
             (listener.local_addr().unwrap(), CancellationToken::new(), Arc::new(Semaphore::new(0)));
-        let lines = Lines { begun: Arc::clone(&begun), stops: CancellationToken::new() };
-        let task = tokio::spawn(listen(listener, lines, options, shutdown.clone()));
-        Self { address, begun, shutdown, task }
+        let protocol =
+            EchoProtocol { started: Arc::clone(&started), shutting_down: CancellationToken::new() };
+        let task = tokio::spawn(listen(listener, protocol, options, shutdown.clone()));
+        Self { address, started, shutdown, task }
     }
 
     /// Sends a line on a connection of its own, and waits until the server has it.
     async fn send(&self, line: &str) -> TcpStream {
-        let mut stream = within(TcpStream::connect(self.address)).await.unwrap();
+        let mut stream = with_deadline(TcpStream::connect(self.address)).await.unwrap();
         stream.write_all(line.as_bytes()).await.unwrap();
-        within(self.begun.acquire()).await.unwrap().forget();
+        with_deadline(self.started.acquire()).await.unwrap().forget();
         stream
     }
 
     /// The same, with the answer.
-    async fn ask(&self, line: &str, answer: &str) -> TcpStream {
+    async fn round_trip(&self, line: &str, expected: &str) -> TcpStream {
         let mut stream = self.send(line).await;
-        let mut read = vec![0; answer.len()];
-        within(stream.read_exact(&mut read)).await.unwrap();
-        assert_eq!(String::from_utf8_lossy(&read), answer);
+        let mut read = vec![0; expected.len()];
+        with_deadline(stream.read_exact(&mut read)).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&read), expected);
         stream
     }
 
     /// Stops the server. Returns how many connections it cut.
     async fn stop(self) -> usize {
         self.shutdown.cancel();
-        within(self.task).await.unwrap()
+        with_deadline(self.task).await.unwrap()
     }
 }
 
-async fn within<F: Future>(step: F) -> F::Output {
+async fn with_deadline<F: Future>(step: F) -> F::Output {
     tokio::time::timeout(DEADLINE, step).await.expect("a step that takes less time")
 }
 
 /// What comes until the server closes the connection.
-async fn rest(mut stream: TcpStream) -> String {
+async fn read_until_closed(mut stream: TcpStream) -> String {
     let mut text = String::new();
-    within(stream.read_to_string(&mut text)).await.unwrap();
+    with_deadline(stream.read_to_string(&mut text)).await.unwrap();
     text
 }
 
 #[tokio::test]
-async fn an_idle_connection_gives_way_and_a_drain_finishes_what_is_under_way() {
+async fn idle_connection_is_evicted_and_drain_finishes_active_requests() {
     let server = Server::start(2, HOUR).await;
     let waiting = server.send("wait\n").await;
-    let idle = server.ask("a\n", "All a\n").await;
-    let next = server.ask("b\n", "All b\n").await;
-    assert_eq!(rest(idle).await, "", "it lost its place");
+    let idle = server.round_trip("a\n", "All a\n").await;
+    let next = server.round_trip("b\n", "All b\n").await;
+    assert_eq!(read_until_closed(idle).await, "", "it lost its place");
     assert_eq!(server.stop().await, 0, "no connection was cut");
-    assert_eq!(rest(next).await, "");
-    assert_eq!(rest(waiting).await, "All wait\n");
+    assert_eq!(read_until_closed(next).await, "");
+    assert_eq!(read_until_closed(waiting).await, "All wait\n");
 }
 
 #[tokio::test]
 async fn two_listeners_share_one_limit() {
     let options = ListenerOptions { connections: ConnectionLimit::new(1), drain: HOUR, tls: None };
     let (first, second) = (Server::listen(options.clone()).await, Server::listen(options).await);
-    let idle = first.ask("a\n", "All a\n").await;
+    let idle = first.round_trip("a\n", "All a\n").await;
     let _waiting = second.send("wait\n").await;
-    assert_eq!(rest(idle).await, "", "it lost its place to a connection of the other listener");
-    first.ask("b\n", "Probes b\n").await;
+    assert_eq!(
+        read_until_closed(idle).await,
+        "",
+        "it lost its place to a connection of the other listener"
+    );
+    first.round_trip("b\n", "Probes b\n").await;
     assert_eq!((first.stop().await, second.stop().await), (0, 0));
 }
 
 #[tokio::test]
-async fn without_a_place_the_protocol_says_what_is_sent() {
+async fn client_without_a_slot_gets_the_overload_response() {
     let server = Server::start(1, Duration::from_millis(50)).await;
     let mut busy = vec![server.send("hang\n").await];
-    let probe = server.ask("a\n", "Probes a\n").await;
-    let refused = loop {
+    let probe = server.round_trip("a\n", "Probes a\n").await;
+    let rejected = loop {
         // Probes have places of their own, which are used up too.
-        let mut stream = within(TcpStream::connect(server.address)).await.unwrap();
+        let mut stream = with_deadline(TcpStream::connect(server.address)).await.unwrap();
         stream.write_all(b"hang\n").await.unwrap();
         let mut first = [0];
         tokio::select! {
-            begun = server.begun.acquire() => begun.unwrap().forget(),
+            started = server.started.acquire() => started.unwrap().forget(),
             read = stream.read_exact(&mut first) => {
                 read.unwrap();
                 assert_eq!(first, *b"f");
@@ -176,7 +188,7 @@ async fn without_a_place_the_protocol_says_what_is_sent() {
         busy.push(stream);
         assert!(busy.len() < 1_000, "there is no limit");
     };
-    assert_eq!(rest(refused).await, "ull\n");
-    assert_eq!(rest(probe).await, "", "it was idle");
+    assert_eq!(read_until_closed(rejected).await, "ull\n");
+    assert_eq!(read_until_closed(probe).await, "", "it was idle");
     assert_eq!(server.stop().await, busy.len(), "all that hang were cut");
 }

@@ -14,10 +14,10 @@ use tokio_rustls::{
     rustls::{ClientConfig, RootCertStore, ServerConfig, pki_types::PrivateKeyDer},
 };
 
-use crate::{HOUR, Server, rest, within};
+use crate::{HOUR, Server, read_until_closed, with_deadline};
 
 /// How both ends speak.
-fn encrypted(handshake_timeout: Duration) -> (Tls, TlsConnector) {
+fn tls_pair(handshake_timeout: Duration) -> (Tls, TlsConnector) {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
@@ -40,47 +40,47 @@ fn encrypted(handshake_timeout: Duration) -> (Tls, TlsConnector) {
 }
 
 async fn connect(connector: &TlsConnector, address: SocketAddr) -> TlsStream<TcpStream> {
-    let stream = within(TcpStream::connect(address)).await.unwrap();
-    within(connector.connect("localhost".try_into().unwrap(), stream)).await.unwrap()
+    let stream = with_deadline(TcpStream::connect(address)).await.unwrap();
+    with_deadline(connector.connect("localhost".try_into().unwrap(), stream)).await.unwrap()
 }
 
-async fn expect(stream: &mut TlsStream<TcpStream>, line: &str, answer: &str) {
+async fn assert_response(stream: &mut TlsStream<TcpStream>, line: &str, expected: &str) {
     stream.write_all(line.as_bytes()).await.unwrap();
-    let mut read = vec![0; answer.len()];
-    within(stream.read_exact(&mut read)).await.unwrap();
-    assert_eq!(String::from_utf8_lossy(&read), answer);
+    let mut read = vec![0; expected.len()];
+    with_deadline(stream.read_exact(&mut read)).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&read), expected);
 }
 
 #[tokio::test]
-async fn an_encrypted_connection_gives_way_as_any_other_does_and_says_that_it_ends() {
-    let (tls, connector) = encrypted(HOUR);
+async fn tls_connection_gets_close_notify_on_eviction_and_shutdown() {
+    let (tls, connector) = tls_pair(HOUR);
     let server = Server::start_with(1, HOUR, Some(tls)).await;
     let mut first = connect(&connector, server.address).await;
-    expect(&mut first, "a\n", "All a\n").await;
+    assert_response(&mut first, "a\n", "All a\n").await;
     let mut second = connect(&connector, server.address).await;
-    expect(&mut second, "b\n", "All b\n").await;
+    assert_response(&mut second, "b\n", "All b\n").await;
     // Without `close_notify` this would be an error.
-    assert_eq!(within(first.read(&mut [0])).await.unwrap(), 0);
+    assert_eq!(with_deadline(first.read(&mut [0])).await.unwrap(), 0);
     assert_eq!(server.stop().await, 0);
-    assert_eq!(within(second.read(&mut [0])).await.unwrap(), 0);
+    assert_eq!(with_deadline(second.read(&mut [0])).await.unwrap(), 0);
 }
 
 #[tokio::test]
-async fn a_handshake_that_does_not_end_holds_up_nobody() {
-    let (tls, connector) = encrypted(HOUR);
+async fn stalled_handshake_blocks_neither_other_clients_nor_shutdown() {
+    let (tls, connector) = tls_pair(HOUR);
     let server = Server::start_with(1, HOUR, Some(tls)).await;
-    let mut silent = within(TcpStream::connect(server.address)).await.unwrap();
+    let mut silent = with_deadline(TcpStream::connect(server.address)).await.unwrap();
     silent.write_all(&[0x16, 3, 1]).await.unwrap();
     let mut next = connect(&connector, server.address).await;
-    expect(&mut next, "a\n", "All a\n").await;
-    assert_eq!(rest(silent).await, "", "it lost its place");
-    let _silent = within(TcpStream::connect(server.address)).await.unwrap();
+    assert_response(&mut next, "a\n", "All a\n").await;
+    assert_eq!(read_until_closed(silent).await, "", "it lost its place");
+    let _silent = with_deadline(TcpStream::connect(server.address)).await.unwrap();
     assert_eq!(server.stop().await, 0, "a stop does not wait for it");
 
-    let (tls, _) = encrypted(Duration::from_millis(20));
+    let (tls, _) = tls_pair(Duration::from_millis(20));
     let server = Server::start_with(1, HOUR, Some(tls)).await;
     assert_eq!(
-        rest(within(TcpStream::connect(server.address)).await.unwrap()).await,
+        read_until_closed(with_deadline(TcpStream::connect(server.address)).await.unwrap()).await,
         "",
         "its time was over"
     );
@@ -88,12 +88,12 @@ async fn a_handshake_that_does_not_end_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn a_client_without_tls_is_told_so() {
-    let server = Server::start_with(1, HOUR, Some(encrypted(HOUR).0)).await;
+async fn plaintext_client_gets_the_tls_required_response() {
+    let server = Server::start_with(1, HOUR, Some(tls_pair(HOUR).0)).await;
     for line in ["a\n", "*1\r\n"] {
-        let mut plain = within(TcpStream::connect(server.address)).await.unwrap();
+        let mut plain = with_deadline(TcpStream::connect(server.address)).await.unwrap();
         plain.write_all(line.as_bytes()).await.unwrap();
-        assert_eq!(rest(plain).await, "not without TLS\n", "{line:?}");
+        assert_eq!(read_until_closed(plain).await, "not without TLS\n", "{line:?}");
     }
     server.stop().await;
 }

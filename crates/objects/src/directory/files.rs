@@ -13,8 +13,8 @@ use object_store::{Error, Extensions, ListResult, ObjectMeta, PutPayload, Result
 use tempfile::{NamedTempFile, TempPath};
 
 use crate::{
-    failure::{Failure, Fault},
-    place::PlaceError,
+    failure::{StorageErrorKind, StorageFailure},
+    location::LocationError,
 };
 
 /// The folder of unfinished uploads. Like every name that begins with a dot, it is not listed.
@@ -23,16 +23,17 @@ const STAGING: &str = ".uploads";
 const STAGED_AGE_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct ObjectFiles {
     root: PathBuf,
     /// Whether it has had anything in it. An empty directory in its place is then a mount point.
     was_used: AtomicBool,
 }
 
-impl Files {
-    pub(super) fn open(root: &FilePath) -> Result<Self, PlaceError> {
-        let root = std::path::absolute(root)
-            .map_err(|error| PlaceError::new(format!("can't find {}: {error}", root.display())))?;
+impl ObjectFiles {
+    pub(super) fn open(root: &FilePath) -> Result<Self, LocationError> {
+        let root = std::path::absolute(root).map_err(|error| {
+            LocationError::new(format!("can't find {}: {error}", root.display()))
+        })?;
         Ok(Self { root, was_used: false.into() })
     }
 
@@ -49,14 +50,14 @@ impl Files {
                 "{} is empty, though this store's archive was begun there; mount it",
                 self.root.display()
             );
-            return Err(Failure::unreachable(message).into());
+            return Err(StorageFailure::unreachable(message).into());
         }
-        let folder = self.root.join(STAGING);
-        let staged = create_folder(&folder).and_then(|()| NamedTempFile::new_in(&folder));
+        let dir = self.root.join(STAGING);
+        let staged = create_dir_if_missing(&dir).and_then(|()| NamedTempFile::new_in(&dir));
         let (file, path) = staged.map_err(|error| self.failure("write to", &error))?.into_parts();
         self.was_used.store(true, Ordering::Relaxed);
         // The next upload tries again.
-        let _ = remove_abandoned(&folder, &file);
+        let _ = remove_abandoned(&dir, &file);
         Ok((file, path))
     }
 
@@ -71,13 +72,13 @@ impl Files {
     /// Gives a staged file its name. It then outlasts a power cut.
     pub(super) fn publish(&self, file: &File, staged: TempPath, location: &Path) -> Result<()> {
         let path = self.path(location);
-        let folders: Vec<_> = path.ancestors().skip(1).take(location.parts_count()).collect();
+        let dirs: Vec<_> = path.ancestors().skip(1).take(location.parts_count()).collect();
         let publish = || {
             file.sync_all()?;
             // All but the root, which may have been unmounted.
-            folders.iter().rev().skip(1).try_for_each(|folder| create_folder(folder))?;
+            dirs.iter().rev().skip(1).try_for_each(|dir| create_dir_if_missing(dir))?;
             staged.persist(&path)?;
-            folders.iter().try_for_each(|folder| File::open(folder)?.sync_all())
+            dirs.iter().try_for_each(|dir| File::open(dir)?.sync_all())
         };
         publish().map_err(|error| self.failure("write to", &error))
     }
@@ -85,13 +86,14 @@ impl Files {
     pub(super) fn open_object(&self, location: Path) -> Result<(File, ObjectMeta)> {
         let path = self.path(&location);
         // Asked first, since opening a pipe would wait.
-        let file = fs::metadata(&path).and_then(|found| {
-            if found.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) }
+        let file = fs::metadata(&path).and_then(|metadata| {
+            if metadata.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) }
         });
-        match file.and_then(|file| Ok((describe(location.clone(), &file.metadata()?)?, file))) {
+        match file.and_then(|file| Ok((object_meta(location.clone(), &file.metadata()?)?, file))) {
             Ok((meta, file)) => Ok((file, meta)),
-            Err(error) if self.is_absent_object(&error) => {
-                let source = Failure::wrong(format!("{} is missing", path.display())).into();
+            Err(error) if self.is_missing_object(&error) => {
+                let source =
+                    StorageFailure::misconfigured(format!("{} is missing", path.display())).into();
                 Err(Error::NotFound { path: location.to_string(), source })
             }
             Err(error) => Err(self.failure("read", &error)),
@@ -104,18 +106,18 @@ impl Files {
         match fs::remove_file(&path)
             .and_then(|()| File::open(path.parent().unwrap_or(&self.root))?.sync_all())
         {
-            Err(error) if !self.is_absent_object(&error) => Err(self.failure("delete in", &error)),
+            Err(error) if !self.is_missing_object(&error) => Err(self.failure("delete in", &error)),
             _ => Ok(()),
         }
     }
 
     /// The objects under a prefix whose names sort after `offset`, in the order of their names.
     pub(super) fn list(&self, prefix: &Path, offset: &Path) -> Result<Vec<ObjectMeta>> {
-        let (mut objects, mut folders) = (Vec::new(), vec![prefix.clone()]);
-        while let Some(folder) = folders.pop() {
-            let level = self.read_folder(&folder, offset)?;
+        let (mut objects, mut dirs) = (Vec::new(), vec![prefix.clone()]);
+        while let Some(dir) = dirs.pop() {
+            let level = self.read_directory(&dir, offset)?;
             objects.extend(level.objects);
-            folders.extend(level.common_prefixes);
+            dirs.extend(level.common_prefixes);
         }
         objects.sort_by(|left, right| left.location.cmp(&right.location));
         Ok(objects)
@@ -123,10 +125,10 @@ impl Files {
 
     /// The objects directly under a prefix, and the folders there that hold any.
     pub(super) fn list_level(&self, prefix: &Path) -> Result<ListResult> {
-        let mut level = self.read_folder(prefix, &Path::default())?;
-        for folder in std::mem::take(&mut level.common_prefixes) {
-            if self.holds_object(&folder)? {
-                level.common_prefixes.push(folder);
+        let mut level = self.read_directory(prefix, &Path::default())?;
+        for dir in std::mem::take(&mut level.common_prefixes) {
+            if self.contains_object(&dir)? {
+                level.common_prefixes.push(dir);
             }
         }
         level.common_prefixes.sort();
@@ -136,59 +138,59 @@ impl Files {
 
     pub(super) fn failure(&self, action: &str, error: &io::Error) -> Error {
         let root = self.root.display();
-        let (fault, message) = match error.kind() {
+        let (kind, message) = match error.kind() {
             ErrorKind::NotFound | ErrorKind::NotADirectory if !self.root.is_dir() => (
-                Fault::Wrong,
+                StorageErrorKind::Misconfigured,
                 format!("there is no directory {root}; make or mount it, or correct its name"),
             ),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (
-                Fault::Unreachable,
+                StorageErrorKind::Unreachable,
                 format!("{root} is full; make room there, or shorten --archive-keep"),
             ),
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                (Fault::Wrong, format!("can't {action} {root}: {error}"))
+                (StorageErrorKind::Misconfigured, format!("can't {action} {root}: {error}"))
             }
-            _ => (Fault::Unreachable, format!("can't {action} {root}: {error}")),
+            _ => (StorageErrorKind::Unreachable, format!("can't {action} {root}: {error}")),
         };
-        Failure { fault, message }.into()
+        StorageFailure { kind, message }.into()
     }
 
     fn path(&self, location: &Path) -> PathBuf {
         self.root.join(location.as_ref())
     }
 
-    fn is_absent_object(&self, error: &io::Error) -> bool {
+    fn is_missing_object(&self, error: &io::Error) -> bool {
         matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) && self.root.is_dir()
     }
 
-    fn holds_object(&self, prefix: &Path) -> Result<bool> {
-        let level = self.read_folder(prefix, &Path::default())?;
-        level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, folder| {
-            Ok(found || self.holds_object(folder)?)
+    fn contains_object(&self, prefix: &Path) -> Result<bool> {
+        let level = self.read_directory(prefix, &Path::default())?;
+        level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, dir| {
+            Ok(found || self.contains_object(dir)?)
         })
     }
 
-    fn read_folder(&self, prefix: &Path, offset: &Path) -> Result<ListResult> {
+    fn read_directory(&self, prefix: &Path, offset: &Path) -> Result<ListResult> {
         let mut level = ListResult {
             common_prefixes: Vec::new(),
             objects: Vec::new(),
             extensions: Extensions::new(),
         };
         let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| {
-            entries.try_for_each(|entry| add(&mut level, prefix, offset, &entry?))
+            entries.try_for_each(|entry| add_to_listing(&mut level, prefix, offset, &entry?))
         });
         self.was_used.fetch_or(
             !level.objects.is_empty() || !level.common_prefixes.is_empty(),
             Ordering::Relaxed,
         );
         match read {
-            Err(error) if !self.is_absent_object(&error) => Err(self.failure("list", &error)),
+            Err(error) if !self.is_missing_object(&error) => Err(self.failure("list", &error)),
             _ => Ok(level),
         }
     }
 }
 
-fn add(
+fn add_to_listing(
     level: &mut ListResult,
     prefix: &Path,
     offset: &Path,
@@ -207,7 +209,7 @@ fn add(
     match fs::metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),
         Ok(metadata) if metadata.is_file() && location > *offset => {
-            level.objects.push(describe(location, &metadata)?)
+            level.objects.push(object_meta(location, &metadata)?)
         }
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -215,7 +217,7 @@ fn add(
     Ok(())
 }
 
-fn describe(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
+fn object_meta(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
     Ok(ObjectMeta {
         location,
         last_modified: metadata.modified()?.into(),
@@ -225,7 +227,7 @@ fn describe(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
     })
 }
 
-fn create_folder(path: &FilePath) -> io::Result<()> {
+fn create_dir_if_missing(path: &FilePath) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         created => created,
@@ -233,9 +235,9 @@ fn create_folder(path: &FilePath) -> io::Result<()> {
 }
 
 /// Ages are measured against a new file, so by the clock of a share's server.
-fn remove_abandoned(folder: &FilePath, new: &File) -> io::Result<()> {
+fn remove_abandoned(dir: &FilePath, new: &File) -> io::Result<()> {
     let now = new.metadata()?.modified()?;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if now.duration_since(entry.metadata()?.modified()?).is_ok_and(|age| age > STAGED_AGE_MAX) {
             fs::remove_file(entry.path())?;

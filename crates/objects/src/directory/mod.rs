@@ -20,22 +20,22 @@ use object_store::{
 };
 use tempfile::TempPath;
 
-use self::files::Files;
-use crate::place::PlaceError;
+use self::files::ObjectFiles;
+use crate::location::LocationError;
 
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Directory(Arc<Files>);
+pub(crate) struct DirectoryStore(Arc<ObjectFiles>);
 
-impl Directory {
-    pub(crate) fn open(root: &std::path::Path) -> Result<Self, PlaceError> {
-        Files::open(root).map(|files| Self(Arc::new(files)))
+impl DirectoryStore {
+    pub(crate) fn open(root: &std::path::Path) -> Result<Self, LocationError> {
+        ObjectFiles::open(root).map(|files| Self(Arc::new(files)))
     }
 
     async fn blocking<T: Send + 'static>(
         self,
-        work: impl FnOnce(&Files) -> Result<T> + Send + 'static,
+        work: impl FnOnce(&ObjectFiles) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         tokio::task::spawn_blocking(move || work(&self.0)).await?
     }
@@ -45,14 +45,14 @@ impl Directory {
     }
 }
 
-impl fmt::Display for Directory {
+impl fmt::Display for DirectoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.root().display().fmt(f)
     }
 }
 
 #[async_trait]
-impl ObjectStore for Directory {
+impl ObjectStore for DirectoryStore {
     async fn put_opts(
         &self,
         location: &Path,
@@ -68,7 +68,7 @@ impl ObjectStore for Directory {
             files.write(&file, 0, &payload)?;
             files.publish(&file, staged, &location)
         });
-        put.await.map(|()| stored())
+        put.await.map(|()| empty_put_result())
     }
 
     async fn put_multipart_opts(
@@ -76,8 +76,8 @@ impl ObjectStore for Directory {
         location: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let (file, staged) = self.clone().blocking(Files::stage).await?;
-        Ok(Box::new(Upload {
+        let (file, staged) = self.clone().blocking(ObjectFiles::stage).await?;
+        Ok(Box::new(DirectoryUpload {
             directory: self.clone(),
             location: location.clone(),
             file: Arc::new(file),
@@ -152,8 +152,8 @@ impl ObjectStore for Directory {
 
 /// An upload in parts. Its file is removed unless it is completed.
 #[derive(Debug)]
-struct Upload {
-    directory: Directory,
+struct DirectoryUpload {
+    directory: DirectoryStore,
     location: Path,
     file: Arc<File>,
     /// None once it is completed or aborted.
@@ -162,7 +162,7 @@ struct Upload {
 }
 
 #[async_trait]
-impl MultipartUpload for Upload {
+impl MultipartUpload for DirectoryUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
         let (file, offset) = (Arc::clone(&self.file), self.length);
         self.length += part.content_length() as u64;
@@ -179,7 +179,7 @@ impl MultipartUpload for Upload {
             .clone()
             .blocking(move |files| files.publish(&file, staged, &location))
             .await
-            .map(|()| stored())
+            .map(|()| empty_put_result())
     }
 
     async fn abort(&mut self) -> Result<()> {
@@ -188,6 +188,6 @@ impl MultipartUpload for Upload {
     }
 }
 
-fn stored() -> PutResult {
+fn empty_put_result() -> PutResult {
     PutResult { e_tag: None, version: None, extensions: Extensions::new() }
 }

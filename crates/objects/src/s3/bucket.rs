@@ -11,43 +11,46 @@ use object_store::{
 };
 
 use crate::{
-    failure::{Failure, cause, root_cause},
-    place::Place,
+    failure::{StorageFailure, cause, root_cause},
+    location::ArchiveLocation,
 };
 
-pub(crate) struct Bucket {
-    place: Arc<Place>,
+pub(crate) struct BucketStore {
+    archive_location: Arc<ArchiveLocation>,
     store: PrefixStore<AmazonS3>,
 }
 
-impl Bucket {
-    pub(super) fn new(place: Place, store: PrefixStore<AmazonS3>) -> Self {
-        Self { place: Arc::new(place), store }
+impl BucketStore {
+    pub(super) fn new(archive_location: ArchiveLocation, store: PrefixStore<AmazonS3>) -> Self {
+        Self { archive_location: Arc::new(archive_location), store }
     }
 }
 
-impl fmt::Display for Bucket {
+impl fmt::Display for BucketStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.place.fmt(f)
+        self.archive_location.fmt(f)
     }
 }
 
 /// The client's own shows credentials.
-impl fmt::Debug for Bucket {
+impl fmt::Debug for BucketStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Bucket({self})")
     }
 }
 
 #[async_trait]
-impl ObjectStore for Bucket {
+impl ObjectStore for BucketStore {
     async fn put_opts(
         &self,
         location: &Path,
         payload: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        self.store.put_opts(location, payload, options).await.map_err(explain(&self.place))
+        self.store
+            .put_opts(location, payload, options)
+            .await
+            .map_err(explain(&self.archive_location))
     }
 
     async fn put_multipart_opts(
@@ -55,22 +58,28 @@ impl ObjectStore for Bucket {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let upload =
-            self.store.put_multipart_opts(location, options).await.map_err(explain(&self.place))?;
-        Ok(Box::new(Upload { place: Arc::clone(&self.place), upload }))
+        let upload = self
+            .store
+            .put_multipart_opts(location, options)
+            .await
+            .map_err(explain(&self.archive_location))?;
+        Ok(Box::new(BucketUpload { archive_location: Arc::clone(&self.archive_location), upload }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let result = self.store.get_opts(location, options).await.map_err(|error| match error {
             Error::NotFound { .. } => Error::NotFound {
                 path: location.to_string(),
-                source: Failure::wrong(format!("{self}/{location} is missing")).into(),
+                source: StorageFailure::misconfigured(format!("{self}/{location} is missing"))
+                    .into(),
             },
-            other => explain(&self.place)(other),
+            other => explain(&self.archive_location)(other),
         })?;
         let GetResultPayload::Stream(chunks) = result.payload;
         Ok(GetResult {
-            payload: GetResultPayload::Stream(chunks.map_err(explain(&self.place)).boxed()),
+            payload: GetResultPayload::Stream(
+                chunks.map_err(explain(&self.archive_location)).boxed(),
+            ),
             ..result
         })
     }
@@ -79,11 +88,11 @@ impl ObjectStore for Bucket {
         &self,
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        self.store.delete_stream(locations).map_err(explain(&self.place)).boxed()
+        self.store.delete_stream(locations).map_err(explain(&self.archive_location)).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.store.list(prefix).map_err(explain(&self.place)).boxed()
+        self.store.list(prefix).map_err(explain(&self.archive_location)).boxed()
     }
 
     fn list_with_offset(
@@ -91,54 +100,54 @@ impl ObjectStore for Bucket {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.store.list_with_offset(prefix, offset).map_err(explain(&self.place)).boxed()
+        self.store.list_with_offset(prefix, offset).map_err(explain(&self.archive_location)).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.store.list_with_delimiter(prefix).await.map_err(explain(&self.place))
+        self.store.list_with_delimiter(prefix).await.map_err(explain(&self.archive_location))
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.store.copy_opts(from, to, options).await.map_err(explain(&self.place))
+        self.store.copy_opts(from, to, options).await.map_err(explain(&self.archive_location))
     }
 }
 
-struct Upload {
-    place: Arc<Place>,
+struct BucketUpload {
+    archive_location: Arc<ArchiveLocation>,
     upload: Box<dyn MultipartUpload>,
 }
 
-impl fmt::Debug for Upload {
+impl fmt::Debug for BucketUpload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Upload({})", self.place)
+        write!(f, "Upload({})", self.archive_location)
     }
 }
 
 #[async_trait]
-impl MultipartUpload for Upload {
+impl MultipartUpload for BucketUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
-        self.upload.put_part(part).map_err(explain(&self.place)).boxed()
+        self.upload.put_part(part).map_err(explain(&self.archive_location)).boxed()
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        self.upload.complete().await.map_err(explain(&self.place))
+        self.upload.complete().await.map_err(explain(&self.archive_location))
     }
 
     async fn abort(&mut self) -> Result<()> {
-        self.upload.abort().await.map_err(explain(&self.place))
+        self.upload.abort().await.map_err(explain(&self.archive_location))
     }
 }
 
 /// An error without a sentence is about a successful answer that could not be used.
-fn explain(place: &Arc<Place>) -> impl Fn(Error) -> Error + use<> {
-    let place = Arc::clone(place);
+fn explain(archive_location: &Arc<ArchiveLocation>) -> impl Fn(Error) -> Error + use<> {
+    let archive_location = Arc::clone(archive_location);
     move |error| {
         let unusable = || {
-            Failure::unreachable(format!(
-                "an answer from {place} can't be used: {}",
+            StorageFailure::unreachable(format!(
+                "an answer from {archive_location} can't be used: {}",
                 root_cause(&error)
             ))
         };
-        cause::<Failure>(&error).cloned().unwrap_or_else(unusable).into()
+        cause::<StorageFailure>(&error).cloned().unwrap_or_else(unusable).into()
     }
 }

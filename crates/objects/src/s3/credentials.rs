@@ -18,28 +18,28 @@ use super::{
     transport::{Connector, Transport},
 };
 use crate::{
-    access::Access,
-    failure::{Failure, Fault, cause, root_cause},
-    place::{Place, PlaceError},
+    aws_settings::AwsSettings,
+    failure::{StorageErrorKind, StorageFailure, cause, root_cause},
+    location::{ArchiveLocation, LocationError},
 };
 
 const METADATA_ENDPOINT: &str = "http://169.254.169.254";
 const CONTAINER_ENDPOINT: &str = "http://169.254.170.2";
 const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-const SET_KEYS: &str =
+const SET_KEYS_HINT: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read";
 
 #[derive(Debug)]
 pub(super) struct Credentials {
-    place: Place,
+    location: ArchiveLocation,
     /// The error is advice. It is given at each request, since missing keys must not keep a server from starting again.
-    provider: Result<(Source, AwsCredentialProvider), &'static str>,
+    provider: Result<(CredentialSource, AwsCredentialProvider), &'static str>,
     /// Whether the provider has ever returned credentials, which proves that this machine has a role.
     has_succeeded: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum CredentialSource {
     Keys,
     WebIdentity,
     Container,
@@ -47,21 +47,21 @@ enum Source {
 }
 
 /// A source, the URL that it asks, and its settings.
-struct Choice {
-    source: Source,
+struct SelectedSource {
+    source: CredentialSource,
     url: String,
     settings: Vec<(Key, String)>,
 }
 
 impl Credentials {
     pub(super) fn new(
-        place: &Place,
-        access: &Access,
+        location: &ArchiveLocation,
+        access: &AwsSettings,
         endpoint: &Endpoint,
         retries: RetryConfig,
-    ) -> Result<Self, PlaceError> {
-        let provider = match choose(access, endpoint)? {
-            Ok(Choice { source, url, settings }) => {
+    ) -> Result<Self, LocationError> {
+        let provider = match select_source(access, endpoint)? {
+            Ok(SelectedSource { source, url, settings }) => {
                 let uses_token_file =
                     settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
                 let token_file = access.get(TOKEN_FILE).filter(|_| uses_token_file).map(Into::into);
@@ -80,42 +80,52 @@ impl Credentials {
                 Ok((
                     source,
                     Arc::clone(
-                        store.map_err(|error| PlaceError::new(root_cause(&error)))?.credentials(),
+                        store
+                            .map_err(|error| LocationError::new(root_cause(&error)))?
+                            .credentials(),
                     ),
                 ))
             }
             Err(advice) => Err(advice),
         };
-        Ok(Self { place: place.clone(), provider, has_succeeded: false.into() })
+        Ok(Self { location: location.clone(), provider, has_succeeded: false.into() })
     }
 
-    pub(super) async fn get(&self) -> Result<Arc<AwsCredential>, Failure> {
-        let none = |advice: &str| format!("no credentials for {}: {advice}", self.place);
-        let (source, provider) =
-            self.provider.as_ref().map_err(|advice| Failure::wrong(none(advice)))?;
+    pub(super) async fn get(&self) -> Result<Arc<AwsCredential>, StorageFailure> {
+        let no_credentials =
+            |advice: &str| format!("no credentials for {}: {advice}", self.location);
+        let (source, provider) = self
+            .provider
+            .as_ref()
+            .map_err(|advice| StorageFailure::misconfigured(no_credentials(advice)))?;
         let credential = provider.get_credential().await.map_err(|error| {
             let is_overloaded = cause::<Overloaded>(&error).is_some();
-            let fault = if is_overloaded {
-                Fault::Unreachable
+            let kind = if is_overloaded {
+                StorageErrorKind::Unreachable
             } else {
-                cause::<Failure>(&error).map_or(Fault::Wrong, |failure| failure.fault)
+                cause::<StorageFailure>(&error)
+                    .map_or(StorageErrorKind::Misconfigured, |failure| failure.kind)
             };
             let cause = root_cause(&error);
             match source {
                 // If the metadata service has never responded, this machine is probably not an EC2 instance.
-                Source::Instance if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) => {
-                    Failure::unreachable(none(&format!(
+                CredentialSource::Instance
+                    if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) =>
+                {
+                    StorageFailure::unreachable(no_credentials(&format!(
                         "the instance metadata service is unavailable: {cause}"
                     )))
                 }
-                Source::Keys | Source::Instance => Failure::wrong(none(SET_KEYS)),
-                Source::WebIdentity => Failure {
-                    fault,
-                    message: none(&format!("AWS_ROLE_ARN can't be assumed: {cause}")),
+                CredentialSource::Keys | CredentialSource::Instance => {
+                    StorageFailure::misconfigured(no_credentials(SET_KEYS_HINT))
+                }
+                CredentialSource::WebIdentity => StorageFailure {
+                    kind,
+                    message: no_credentials(&format!("AWS_ROLE_ARN can't be assumed: {cause}")),
                 },
-                Source::Container => Failure {
-                    fault,
-                    message: none(&format!("the container's role can't be had: {cause}")),
+                CredentialSource::Container => StorageFailure {
+                    kind,
+                    message: no_credentials(&format!("the container's role can't be had: {cause}")),
                 },
             }
         })?;
@@ -129,7 +139,7 @@ impl Credentials {
         {
             Ok(credential)
         } else {
-            Err(Failure::wrong(none(
+            Err(StorageFailure::misconfigured(no_credentials(
                 "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space or an invisible character; copy it again",
             )))
         }
@@ -137,16 +147,17 @@ impl Credentials {
 }
 
 /// The source that the variables name, or advice where they name none. No I/O.
-fn choose(
-    access: &Access,
+fn select_source(
+    access: &AwsSettings,
     endpoint: &Endpoint,
-) -> Result<Result<Choice, &'static str>, PlaceError> {
+) -> Result<Result<SelectedSource, &'static str>, LocationError> {
     let settings = |pairs: &[(Key, &str)]| -> Vec<_> {
         pairs.iter().filter_map(|(key, name)| Some((*key, access.get(name)?.into()))).collect()
     };
-    let chosen =
-        |source, url: &str, settings| Ok(Ok(Choice { source, url: url.to_owned(), settings }));
-    let url = |names: &[&'static str]| Ok::<_, PlaceError>(access.url(names)?.map(String::from));
+    let chosen = |source, url: &str, settings| {
+        Ok(Ok(SelectedSource { source, url: url.to_owned(), settings }))
+    };
+    let url = |names: &[&'static str]| Ok::<_, LocationError>(access.url(names)?.map(String::from));
 
     let keys = settings(&[
         (Key::AccessKeyId, "AWS_ACCESS_KEY_ID"),
@@ -160,7 +171,7 @@ fn choose(
         [_] => return Ok(Err("AWS_SECRET_ACCESS_KEY is set; set AWS_ACCESS_KEY_ID too")),
         _ => {
             return chosen(
-                Source::Keys,
+                CredentialSource::Keys,
                 "",
                 [keys, settings(&[(Key::Token, "AWS_SESSION_TOKEN")])].concat(),
             );
@@ -172,21 +183,21 @@ fn choose(
     ]);
     if role.len() == 2 {
         let sts = url(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])?;
-        let sts =
-            sts.unwrap_or_else(|| format!("https://{}", aws_host("sts", endpoint.first_region())));
+        let sts = sts
+            .unwrap_or_else(|| format!("https://{}", aws_host("sts", endpoint.initial_region())));
         let session = settings(&[(Key::RoleSessionName, "AWS_ROLE_SESSION_NAME")]);
         return chosen(
-            Source::WebIdentity,
+            CredentialSource::WebIdentity,
             &sts,
             [role, session, vec![(Key::StsEndpoint, sts.clone())]].concat(),
         );
     }
     if let Some(path) = access.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
         if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
-            return Err(PlaceError::new("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI is no path"));
+            return Err(LocationError::new("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI is no path"));
         }
         return chosen(
-            Source::Container,
+            CredentialSource::Container,
             CONTAINER_ENDPOINT,
             vec![(Key::ContainerCredentialsRelativeUri, path.to_owned())],
         );
@@ -202,17 +213,17 @@ fn choose(
             (Key::ContainerAuthorizationTokenFile, "/dev/null".into()),
             (Key::ContainerCredentialsFullUri, full.clone()),
         ];
-        return chosen(Source::Container, &full, settings);
+        return chosen(CredentialSource::Container, &full, settings);
     }
     // An instance's role means nothing to other storage, and must not be sent there unasked.
     let metadata = url(&["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"])?;
     match metadata.as_deref().or(endpoint.is_aws().then_some(METADATA_ENDPOINT)) {
         Some(url) if !access.flag("AWS_EC2_METADATA_DISABLED")? => chosen(
-            Source::Instance,
+            CredentialSource::Instance,
             url,
             vec![(Key::MetadataEndpoint, url.trim_end_matches('/').to_owned())],
         ),
-        _ => Ok(Err(SET_KEYS)),
+        _ => Ok(Err(SET_KEYS_HINT)),
     }
 }
 
@@ -220,18 +231,18 @@ fn choose(
 mod tests {
     use super::*;
 
-    fn chosen(variables: &[(&str, &str)]) -> Result<(Source, String), &'static str> {
-        let access = Access::from_variables(|name| {
+    fn chosen(variables: &[(&str, &str)]) -> Result<(CredentialSource, String), &'static str> {
+        let access = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
-        choose(&access, &Endpoint::new("b", &access).unwrap())
+        select_source(&access, &Endpoint::new("b", &access).unwrap())
             .unwrap()
             .map(|choice| (choice.source, choice.url))
     }
 
     #[test]
-    fn the_metadata_address_is_chosen_at_aws_alone_and_only_without_keys() {
-        let instance = Ok((Source::Instance, METADATA_ENDPOINT.into()));
+    fn metadata_service_is_selected_only_on_aws_without_keys() {
+        let instance = Ok((CredentialSource::Instance, METADATA_ENDPOINT.into()));
         assert_eq!(chosen(&[]), instance);
         assert_eq!(
             chosen(&[("AWS_ENDPOINT_URL", "https://s3.dualstack.eu-west-1.amazonaws.com")]),
@@ -239,12 +250,12 @@ mod tests {
         );
         assert_eq!(
             chosen(&[("AWS_ENDPOINT_URL", "https://s3.amazonaws.com.storage.test")]),
-            Err(SET_KEYS)
+            Err(SET_KEYS_HINT)
         );
-        assert_eq!(chosen(&[("AWS_EC2_METADATA_DISABLED", "true")]), Err(SET_KEYS));
+        assert_eq!(chosen(&[("AWS_EC2_METADATA_DISABLED", "true")]), Err(SET_KEYS_HINT));
         assert_eq!(
             chosen(&[("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s")]),
-            Ok((Source::Keys, String::new()))
+            Ok((CredentialSource::Keys, String::new()))
         );
         assert!(
             chosen(&[("AWS_ACCESS_KEY_ID", "k")])
@@ -254,9 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn web_identity_comes_before_the_role_of_a_container() {
+    fn web_identity_takes_precedence_over_container_role() {
         let container = ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/credentials/1");
-        assert_eq!(chosen(&[container]), Ok((Source::Container, CONTAINER_ENDPOINT.into())));
+        assert_eq!(
+            chosen(&[container]),
+            Ok((CredentialSource::Container, CONTAINER_ENDPOINT.into()))
+        );
         let variables = [
             container,
             ("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"),
@@ -265,7 +279,7 @@ mod tests {
         ];
         assert_eq!(
             chosen(&variables),
-            Ok((Source::WebIdentity, "https://sts.eu-west-1.amazonaws.com".into()))
+            Ok((CredentialSource::WebIdentity, "https://sts.eu-west-1.amazonaws.com".into()))
         );
     }
 }

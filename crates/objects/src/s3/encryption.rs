@@ -2,7 +2,7 @@
 
 use object_store::aws::AmazonS3Builder;
 
-use crate::{access::Access, failure::root_cause, place::PlaceError};
+use crate::{aws_settings::AwsSettings, failure::root_cause, location::LocationError};
 
 const S3_MANAGED: &str = "AES256";
 const KMS: &str = "aws:kms";
@@ -11,8 +11,8 @@ const ALGORITHMS: [&str; 3] = [S3_MANAGED, KMS, "aws:kms:dsse"];
 /// Makes every upload request the configured encryption. A KMS key without an algorithm implies `aws:kms`.
 pub(super) fn configure(
     mut builder: AmazonS3Builder,
-    access: &Access,
-) -> Result<AmazonS3Builder, PlaceError> {
+    access: &AwsSettings,
+) -> Result<AmazonS3Builder, LocationError> {
     let key = access.get("AWS_SSE_KMS_KEY_ID");
     let Some(given) = access.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else {
         return Ok(builder);
@@ -20,18 +20,18 @@ pub(super) fn configure(
     let Some(algorithm) =
         ALGORITHMS.into_iter().find(|algorithm| algorithm.eq_ignore_ascii_case(given))
     else {
-        return Err(PlaceError::new(format!(
+        return Err(LocationError::new(format!(
             "AWS_SERVER_SIDE_ENCRYPTION is {given:?}; use one of {}",
             ALGORITHMS.join(", ")
         )));
     };
     if key.is_some() && algorithm == S3_MANAGED {
-        return Err(PlaceError::new(
+        return Err(LocationError::new(
             "AWS_SSE_KMS_KEY_ID cannot be used with AES256; set AWS_SERVER_SIDE_ENCRYPTION to aws:kms",
         ));
     }
     if key.is_some_and(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err(PlaceError::new(
+        return Err(LocationError::new(
             "AWS_SSE_KMS_KEY_ID contains a space or an invisible character; copy the key ID again",
         ));
     }
@@ -40,7 +40,7 @@ pub(super) fn configure(
     {
         if let Some(value) = value {
             builder = builder.with_config(
-                name.parse().map_err(|error| PlaceError::new(root_cause(&error)))?,
+                name.parse().map_err(|error| LocationError::new(root_cause(&error)))?,
                 value,
             );
         }

@@ -2,10 +2,10 @@
 
 use url::{Position, Url};
 
-use crate::{access::Access, place::PlaceError};
+use crate::{aws_settings::AwsSettings, location::LocationError};
 
 /// Asked where no variable names a region. Its answer names the bucket's.
-const FIRST_REGION: &str = "us-east-1";
+const DEFAULT_REGION: &str = "us-east-1";
 const REGION_BYTES_MAX: usize = 63;
 
 #[derive(Debug)]
@@ -19,10 +19,10 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(bucket: &str, access: &Access) -> Result<Self, PlaceError> {
+    pub(super) fn new(bucket: &str, access: &AwsSettings) -> Result<Self, LocationError> {
         let region = access.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
-            return Err(PlaceError::new(format!(
+            return Err(LocationError::new(format!(
                 "{name} is {value:?}; give a region such as eu-central-1, or leave it out"
             )));
         }
@@ -32,10 +32,10 @@ impl Endpoint {
             is_virtual_hosted: access.flag("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")?,
             region: region.map(|(name, value)| (name, value.to_owned())),
         };
-        let url = endpoint.bucket_url(endpoint.first_region());
+        let url = endpoint.bucket_url(endpoint.initial_region());
         match Url::parse(&url) {
             Ok(_) => Ok(endpoint),
-            Err(_) => Err(PlaceError::new(format!(
+            Err(_) => Err(LocationError::new(format!(
                 "{url} is no address; leave AWS_VIRTUAL_HOSTED_STYLE_REQUEST out"
             ))),
         }
@@ -49,15 +49,15 @@ impl Endpoint {
         self.region.as_ref().map(|(name, value)| (*name, value.as_str()))
     }
 
-    pub(super) fn first_region(&self) -> &str {
-        self.configured_region().map_or(FIRST_REGION, |(_, value)| value)
+    pub(super) fn initial_region(&self) -> &str {
+        self.configured_region().map_or(DEFAULT_REGION, |(_, value)| value)
     }
 
     pub(super) fn is_aws(&self) -> bool {
-        let is_of_aws = |host: &str| {
+        let is_aws_host = |host: &str| {
             [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain))
         };
-        self.custom.as_ref().is_none_or(|url| url.host_str().is_some_and(is_of_aws))
+        self.custom.as_ref().is_none_or(|url| url.host_str().is_some_and(is_aws_host))
     }
 
     /// The host, with its port where that is not the usual one.
@@ -103,16 +103,16 @@ mod tests {
     use super::*;
 
     fn url(variables: &[(&str, &str)]) -> Result<String, String> {
-        let access = Access::from_variables(|name| {
+        let access = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
         Endpoint::new("b", &access)
-            .map(|endpoint| endpoint.bucket_url(endpoint.first_region()))
+            .map(|endpoint| endpoint.bucket_url(endpoint.initial_region()))
             .map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_url_follows_the_variables() {
+    fn bucket_url_is_built_from_variables() {
         let hosted = ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "True");
         for (variables, expected) in [
             (&[][..], "https://s3.us-east-1.amazonaws.com/b"),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_cannot_be_used_is_named() {
+    fn error_names_the_invalid_variable() {
         for variables in [
             &[("AWS_ENDPOINT_URL", "storage.test:9000")][..],
             &[("AWS_ENDPOINT_URL", "https://key:hidden@storage.test")],

@@ -5,7 +5,7 @@ mod bucket;
 mod credentials;
 mod encryption;
 mod endpoint;
-mod refusal;
+mod error_response;
 mod role_service;
 mod signer;
 mod transport;
@@ -18,16 +18,16 @@ use object_store::{
 };
 
 use self::{
-    bucket::Bucket,
+    bucket::BucketStore,
     credentials::Credentials,
     endpoint::Endpoint,
     signer::Signer,
     transport::{Connector, Transport},
 };
 use crate::{
-    access::Access,
+    aws_settings::AwsSettings,
     failure::root_cause,
-    place::{Place, PlaceError},
+    location::{ArchiveLocation, LocationError},
 };
 
 /// Bridges a passing failure within a few seconds. Backoff over an outage is the caller's.
@@ -43,15 +43,16 @@ const RETRIES: RetryConfig = RetryConfig {
 };
 
 pub(crate) fn open(
-    place: &Place,
+    location: &ArchiveLocation,
     bucket: &str,
     prefix: &Path,
-    access: &Access,
-) -> Result<Bucket, PlaceError> {
+    access: &AwsSettings,
+) -> Result<BucketStore, LocationError> {
     let endpoint = Endpoint::new(bucket, access)?;
-    let url = endpoint.bucket_url(endpoint.first_region());
-    let credentials = Credentials::new(place, access, &endpoint, RETRIES)?;
-    let signer = Signer::new(place.clone(), endpoint, credentials, Transport::new(&url, access)?);
+    let url = endpoint.bucket_url(endpoint.initial_region());
+    let credentials = Credentials::new(location, access, &endpoint, RETRIES)?;
+    let signer =
+        Signer::new(location.clone(), endpoint, credentials, Transport::new(&url, access)?);
     let store = encryption::configure(AmazonS3Builder::new(), access)?
         .with_bucket_name(bucket)
         // The URL is then taken as it is.
@@ -64,7 +65,7 @@ pub(crate) fn open(
         .with_http_connector(Connector(HttpClient::new(signer)))
         .build()
         .map_err(|error| {
-            PlaceError::new(format!("{place} can't be used: {}", root_cause(&error)))
+            LocationError::new(format!("{location} can't be used: {}", root_cause(&error)))
         })?;
-    Ok(Bucket::new(place.clone(), PrefixStore::new(store, prefix.clone())))
+    Ok(BucketStore::new(location.clone(), PrefixStore::new(store, prefix.clone())))
 }

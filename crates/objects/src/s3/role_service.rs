@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode, header::AUTHORIZATION};
 use object_store::client::{HttpError, HttpRequest, HttpResponse, HttpService};
 
 use super::transport::{Transport, not_retried, retried};
-use crate::failure::Failure;
+use crate::failure::StorageFailure;
 
 #[derive(Debug)]
 pub(super) struct RoleService {
@@ -29,7 +29,10 @@ impl HttpService for RoleService {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if let Some(path) = &self.token_file {
             let unusable = |reason: &str| {
-                not_retried(Failure::wrong(format!("the token file {} {reason}", path.display())))
+                not_retried(StorageFailure::misconfigured(format!(
+                    "the token file {} {reason}",
+                    path.display()
+                )))
             };
             let token = tokio::fs::read_to_string(path)
                 .await

@@ -22,23 +22,23 @@ use ring::digest::{Context, Digest, SHA256};
 use super::{
     credentials::Credentials,
     endpoint::Endpoint,
-    refusal::{Action, Refusal, element},
+    error_response::{S3Action, S3ErrorResponse, element},
     transport::{Transport, chunks, not_retried, retried},
 };
 use crate::{
-    failure::{Failure, root_cause},
-    place::Place,
+    failure::{StorageFailure, root_cause},
+    location::ArchiveLocation,
 };
 
 /// A larger body is hashed off the async workers, and is not sent to a region on trial: its refusal could be lost in a reset.
 const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
-const REFUSAL_BYTES_MAX: usize = 64 << 10;
+const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 /// A page has 1,000 names of at most 1 KiB.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(super) struct Signer {
-    place: Place,
+    location: ArchiveLocation,
     endpoint: Endpoint,
     credentials: Credentials,
     transport: Transport,
@@ -48,7 +48,7 @@ pub(super) struct Signer {
 
 impl Signer {
     pub(super) fn new(
-        place: Place,
+        location: ArchiveLocation,
         endpoint: Endpoint,
         credentials: Credentials,
         transport: Transport,
@@ -56,71 +56,74 @@ impl Signer {
         let region = endpoint
             .configured_region()
             .map_or_else(OnceLock::new, |(_, region)| region.to_owned().into());
-        Self { place, endpoint, credentials, transport, region }
+        Self { location, endpoint, credentials, transport, region }
     }
 
     /// Sends a request, and once more if the answer names another region.
     async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let credential = self.credentials.get().await.map_err(not_retried)?;
-        let (action, digests) = (Action::of(request), digests(request.body()).await?);
+        let (action, digests) = (S3Action::of(request), digests(request.body()).await?);
         let mut region =
-            self.region.get().map_or(self.endpoint.first_region(), String::as_str).to_owned();
-        let mut may_move = self.endpoint.configured_region().is_none();
+            self.region.get().map_or(self.endpoint.initial_region(), String::as_str).to_owned();
+        let mut may_change_region = self.endpoint.configured_region().is_none();
         loop {
             let signed = self.sign(request, &region, &credential, &digests).map_err(not_retried)?;
-            let (mut head, body) = self.transport.call(signed).await?.into_parts();
-            if head.status.is_success() && action != Action::List {
+            let (mut parts, body) = self.transport.call(signed).await?.into_parts();
+            if parts.status.is_success() && action != S3Action::List {
                 self.region.get_or_init(|| region);
-                return Ok(HttpResponse::from_parts(head, body));
+                return Ok(HttpResponse::from_parts(parts, body));
             }
             let body = read(
                 body,
-                if head.status.is_success() { PAGE_BYTES_MAX } else { REFUSAL_BYTES_MAX },
+                if parts.status.is_success() { PAGE_BYTES_MAX } else { ERROR_BODY_BYTES_MAX },
             )
             .await?;
             let text = String::from_utf8_lossy(&body);
             // Any web page would be parsed as an empty listing.
-            if head.status.is_success() && text.contains("</ListBucketResult>") {
-                if is_dead_end(request, &text) {
-                    return Err(not_retried(Failure::wrong(format!(
+            if parts.status.is_success() && text.contains("</ListBucketResult>") {
+                if is_pagination_broken(request, &text) {
+                    return Err(not_retried(StorageFailure::misconfigured(format!(
                         "the listing of {} is truncated and has no continuation token for the next page, so objects may be missing from it; \
                          upgrade the object store to a version that supports ListObjectsV2",
-                        self.place
+                        self.location
                     ))));
                 }
                 self.region.get_or_init(|| region);
-                return Ok(HttpResponse::from_parts(head, body.into()));
+                return Ok(HttpResponse::from_parts(parts, body.into()));
             }
-            let (place, endpoint, credential) = (&self.place, &self.endpoint, &*credential);
-            let refusal = Refusal {
-                place,
+            let (location, endpoint, credential) = (&self.location, &self.endpoint, &*credential);
+            let error_response = S3ErrorResponse {
+                location,
                 endpoint,
                 region: &region,
                 credential,
                 action,
-                status: head.status,
-                headers: &head.headers,
+                status: parts.status,
+                headers: &parts.headers,
                 body: &text,
             };
-            if refusal.is_absent_object() {
-                if action == Action::Delete {
-                    head.status = StatusCode::NO_CONTENT;
+            if error_response.is_missing_object() {
+                if action == S3Action::Delete {
+                    parts.status = StatusCode::NO_CONTENT;
                 }
-                return Ok(HttpResponse::from_parts(head, body.into()));
+                return Ok(HttpResponse::from_parts(parts, body.into()));
             }
-            let Some(other) = refusal.other_region().filter(|_| may_move).map(str::to_owned) else {
+            let Some(other) =
+                error_response.other_region().filter(|_| may_change_region).map(str::to_owned)
+            else {
                 // Rights that are limited to a path refuse `find_region`, though in the right region.
-                if head.status == StatusCode::FORBIDDEN && region != self.endpoint.first_region() {
+                if parts.status == StatusCode::FORBIDDEN && region != self.endpoint.initial_region()
+                {
                     self.region.get_or_init(|| region.clone());
                 }
-                let failure = refusal.failure(jiff::Timestamp::now());
-                return Err(if refusal.is_transient() {
+                let failure = error_response.failure(jiff::Timestamp::now());
+                return Err(if error_response.is_transient() {
                     retried(failure)
                 } else {
                     not_retried(failure)
                 });
             };
-            (region, may_move) = (other, false);
+            (region, may_change_region) = (other, false);
         }
     }
 
@@ -130,34 +133,38 @@ impl Signer {
         region: &str,
         credential: &AwsCredential,
         digests: &Digests,
-    ) -> Result<HttpRequest, Failure> {
-        let unsigned = |error: &(dyn std::error::Error + 'static)| {
-            Failure::wrong(format!("{} can't be used: {}", self.place, root_cause(error)))
+    ) -> Result<HttpRequest, StorageFailure> {
+        let signing_error = |error: &(dyn std::error::Error + 'static)| {
+            StorageFailure::misconfigured(format!(
+                "{} can't be used: {}",
+                self.location,
+                root_cause(error)
+            ))
         };
         let mut request = request.clone();
         let url = request.uri().to_string().replacen(
-            &self.endpoint.host(self.endpoint.first_region()),
+            &self.endpoint.host(self.endpoint.initial_region()),
             &self.endpoint.host(region),
             1,
         );
-        *request.uri_mut() = url.parse().map_err(|error| unsigned(&error))?;
+        *request.uri_mut() = url.parse().map_err(|error| signing_error(&error))?;
         // AWS rejects an upload without this header if the bucket has Object Lock.
         if request.method() == Method::PUT {
             request.headers_mut().insert(
                 "content-md5",
-                HeaderValue::from_str(&digests.md5).map_err(|error| unsigned(&error))?,
+                HeaderValue::from_str(&digests.md5).map_err(|error| signing_error(&error))?,
             );
         }
         let authorizer = AwsAuthorizer::new(credential, "s3", region);
         authorizer
             .try_authorize(&mut request, Some(digests.sha256.as_ref()))
-            .map_err(|error| unsigned(&error))?;
+            .map_err(|error| signing_error(&error))?;
         Ok(request)
     }
 
     /// Learns the region by a request without a body. The request that follows reports any failure.
     async fn find_region(&self) {
-        let url = self.endpoint.bucket_url(self.endpoint.first_region());
+        let url = self.endpoint.bucket_url(self.endpoint.initial_region());
         if let Ok(request) =
             http::Request::builder().method(Method::HEAD).uri(url).body(HttpRequestBody::empty())
         {
@@ -178,7 +185,7 @@ impl HttpService for Signer {
 
 /// Whether a page of a listing is truncated without leading to the next page. `object_store` would treat a page without a token as the
 /// last one, and would follow a repeated token forever.
-fn is_dead_end(request: &HttpRequest, page: &str) -> bool {
+fn is_pagination_broken(request: &HttpRequest, page: &str) -> bool {
     let mut query =
         url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
     match element(page, "NextContinuationToken").filter(|token| !token.is_empty()) {
@@ -210,7 +217,7 @@ async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
     }
     tokio::task::spawn_blocking(hash)
         .await
-        .map_err(|error| not_retried(Failure::unreachable(error.to_string())))
+        .map_err(|error| not_retried(StorageFailure::unreachable(error.to_string())))
 }
 
 /// The beginning of a body: all of it, or a little more than `bytes_max`.

@@ -18,7 +18,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use http::{Method, header::CONTENT_LENGTH};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use kvstore_tls::Trust;
+use kvstore_tls::TrustSource;
 use object_store::{
     ClientOptions,
     client::{
@@ -33,23 +33,23 @@ use tokio::{
 };
 
 use crate::{
-    access::Access,
-    failure::{Failure, root_cause},
-    place::PlaceError,
+    aws_settings::AwsSettings,
+    failure::{StorageFailure, root_cause},
+    location::LocationError,
 };
 
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest silence before an answer, and within one.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// S3 closes connections that are idle for 20 s.
-const IDLE_MAX: Duration = Duration::from_secs(15);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The slowest upload: one of three on a line of 10 kB/s.
 const BYTES_PER_SECOND_MIN: u64 = 3_000;
 /// Bytes that count as sent may still wait in buffers. So many are assumed at first, and twice as many after each
 /// time-out at a server that answers other requests.
 const BUFFERED_BYTES_MIN: u64 = 512 << 10;
 /// Progress is noted by pieces of this size.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Gives `object_store` a client that exists already.
 #[derive(Debug)]
@@ -69,11 +69,11 @@ pub(super) struct Transport {
 
 impl Transport {
     /// A client for URLs of this one's scheme.
-    pub(super) fn new(url: &str, access: &Access) -> Result<Self, PlaceError> {
+    pub(super) fn new(url: &str, access: &AwsSettings) -> Result<Self, LocationError> {
         let builder = reqwest::Client::builder()
             .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
-            .connect_timeout(CONNECT_MAX)
-            .pool_idle_timeout(IDLE_MAX)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             // A redirect would send the data to a host that was not chosen.
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
@@ -81,60 +81,60 @@ impl Transport {
         let builder = if url.starts_with("https:") {
             let trust = access
                 .get("AWS_CA_BUNDLE")
-                .map_or(Trust::System, |file| Trust::SystemAndFile(Path::new(file)));
+                .map_or(TrustSource::System, |file| TrustSource::SystemAndFile(Path::new(file)));
             let builder = builder.tls_backend_preconfigured(
-                kvstore_tls::client_config(trust).map_err(PlaceError::new)?,
+                kvstore_tls::client_config(trust).map_err(LocationError::new)?,
             );
             proxy(access)?.into_iter().fold(builder, reqwest::ClientBuilder::proxy)
         } else {
             builder.tls_backend_preconfigured(
-                kvstore_tls::config_without_authorities().map_err(PlaceError::new)?,
+                kvstore_tls::config_without_roots().map_err(LocationError::new)?,
             )
         };
-        let client = builder.build().map_err(|error| PlaceError::new(root_cause(&error)))?;
+        let client = builder.build().map_err(|error| LocationError::new(root_cause(&error)))?;
         Ok(Self { client, buffered_bytes: AtomicU64::new(BUFFERED_BYTES_MIN) })
     }
 
     async fn send(&self, request: HttpRequest, host: &str) -> Result<reqwest::Response, HttpError> {
-        let (mut head, body) = request.into_parts();
-        let (length, progress, begun) =
+        let (mut parts, body) = request.into_parts();
+        let (length, progress, started) =
             (body.content_length() as u64, Arc::new(Notify::new()), Instant::now());
-        if matches!(head.method, Method::PUT | Method::POST) {
-            head.headers.insert(CONTENT_LENGTH, length.into());
+        if matches!(parts.method, Method::PUT | Method::POST) {
+            parts.headers.insert(CONTENT_LENGTH, length.into());
         }
         let body = if length == 0 {
             reqwest::Body::default()
         } else {
-            watched(&body, Arc::clone(&progress))
+            body_with_progress(&body, Arc::clone(&progress))
         };
-        let request = reqwest::Request::try_from(http::Request::from_parts(head, body))
-            .map_err(|error| broken(host, error))?;
-        let silence = self.silence(&progress, length, request.url().origin().ascii_serialization());
+        let request = reqwest::Request::try_from(http::Request::from_parts(parts, body))
+            .map_err(|error| connection_error(host, error))?;
+        let stall = self.stall(&progress, length, request.url().origin().ascii_serialization());
         tokio::select! {
             biased;
             response = self.client.execute(request) => {
-                if response.is_ok() && length > BUFFERED_BYTES_MIN && begun.elapsed() < SILENCE_MAX {
+                if response.is_ok() && length > BUFFERED_BYTES_MIN && started.elapsed() < PROGRESS_TIMEOUT {
                     self.buffered_bytes.store(BUFFERED_BYTES_MIN, Ordering::Relaxed);
                 }
-                response.map_err(|error| broken(host, error))
+                response.map_err(|error| connection_error(host, error))
             }
-            time = silence => Err(silent(host, time)),
+            time = stall => Err(timeout_error(host, time)),
         }
     }
 
     /// Ends once a request with a body of this length has made no progress for too long, and gives that time.
     ///
     /// The time for buffers to drain is granted only while the server answers other requests, which indicates a slow link.
-    async fn silence(&self, progress: &Notify, length: u64, origin: String) -> Duration {
+    async fn stall(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
-        let (draining, mut silence) =
+        let (drain_time, mut stall) =
             (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);
         loop {
             let is_alive = async {
-                let next = sleep(SILENCE_MAX);
-                let is_alive = silence.is_zero()
+                let next = sleep(PROGRESS_TIMEOUT);
+                let is_alive = stall.is_zero()
                     || matches!(
-                        timeout(SILENCE_MAX, self.client.head(&origin).send()).await,
+                        timeout(PROGRESS_TIMEOUT, self.client.head(&origin).send()).await,
                         Ok(Ok(_))
                     );
                 next.await;
@@ -144,13 +144,13 @@ impl Transport {
                 () = progress.notified() => None,
                 is_alive = is_alive => Some(is_alive),
             };
-            silence = is_alive.map_or(Duration::ZERO, |_| silence + SILENCE_MAX);
+            stall = is_alive.map_or(Duration::ZERO, |_| stall + PROGRESS_TIMEOUT);
             if is_alive == Some(false) {
-                return silence;
+                return stall;
             }
-            if silence >= SILENCE_MAX + draining {
+            if stall >= PROGRESS_TIMEOUT + drain_time {
                 self.buffered_bytes.fetch_max(buffered * 2, Ordering::Relaxed);
-                return silence;
+                return stall;
             }
         }
     }
@@ -160,16 +160,17 @@ impl Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let (head, body) = http::Response::from(self.send(request, &host).await?).into_parts();
+        let (parts, body) = http::Response::from(self.send(request, &host).await?).into_parts();
         let frames = stream::try_unfold((body, host), |(mut body, host)| async move {
-            let frame: Option<Result<Frame<Bytes>, _>> =
-                timeout(SILENCE_MAX, body.frame()).await.map_err(|_| silent(&host, SILENCE_MAX))?;
+            let frame: Option<Result<Frame<Bytes>, _>> = timeout(PROGRESS_TIMEOUT, body.frame())
+                .await
+                .map_err(|_| timeout_error(&host, PROGRESS_TIMEOUT))?;
             Ok(frame
                 .transpose()
-                .map_err(|error| broken(&host, error))?
+                .map_err(|error| connection_error(&host, error))?
                 .map(|frame| (frame, (body, host))))
         });
-        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
+        Ok(HttpResponse::from_parts(parts, HttpResponseBody::new(StreamBody::new(frames))))
     }
 }
 
@@ -179,7 +180,7 @@ pub(super) fn retried(failure: impl std::error::Error + Send + Sync + 'static) -
 }
 
 /// A failure that ends the operation.
-pub(super) fn not_retried(failure: Failure) -> HttpError {
+pub(super) fn not_retried(failure: StorageFailure) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, failure)
 }
 
@@ -189,42 +190,48 @@ pub(super) fn chunks(body: &HttpRequestBody) -> impl Iterator<Item = Bytes> + us
     std::iter::from_fn(move || body.frame().now_or_never()??.ok()?.into_data().ok())
 }
 
-fn watched(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest::Body {
-    let pieces = chunks(body).flat_map(|chunk| {
+fn body_with_progress(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest::Body {
+    let small_chunks = chunks(body).flat_map(|chunk| {
         (0..chunk.len())
-            .step_by(PIECE_BYTES)
-            .map(move |at| chunk.slice(at..chunk.len().min(at + PIECE_BYTES)))
+            .step_by(CHUNK_BYTES)
+            .map(move |at| chunk.slice(at..chunk.len().min(at + CHUNK_BYTES)))
     });
     reqwest::Body::wrap_stream(
-        stream::iter(pieces).inspect(move |_| progress.notify_one()).map(Ok::<_, Infallible>),
+        stream::iter(small_chunks).inspect(move |_| progress.notify_one()).map(Ok::<_, Infallible>),
     )
 }
 
-fn silent(host: &str, time: Duration) -> HttpError {
-    not_retried(Failure::unreachable(format!(
+fn timeout_error(host: &str, time: Duration) -> HttpError {
+    not_retried(StorageFailure::unreachable(format!(
         "{host} does not answer: nothing came for {} s",
         time.as_secs()
     )))
 }
 
-fn broken(host: &str, error: reqwest::Error) -> HttpError {
+fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
     // That of web identity holds the token.
     let error = error.without_url();
-    if let Some(fault) = kvstore_tls::fault(&error).filter(|_| error.is_connect()) {
-        return not_retried(Failure::wrong(kvstore_tls::told(fault, host, "AWS_CA_BUNDLE")));
+    if let Some(tls_error) = kvstore_tls::tls_error(&error).filter(|_| error.is_connect()) {
+        return not_retried(StorageFailure::misconfigured(kvstore_tls::explain_error(
+            tls_error,
+            host,
+            "AWS_CA_BUNDLE",
+        )));
     }
     if error.is_timeout() {
-        return not_retried(Failure::unreachable(format!(
+        return not_retried(StorageFailure::unreachable(format!(
             "{host} does not answer: the connection timed out"
         )));
     }
-    retried(Failure::unreachable(format!("{host} does not answer: {}", root_cause(&error))))
+    retried(StorageFailure::unreachable(format!("{host} does not answer: {}", root_cause(&error))))
 }
 
-fn proxy(access: &Access) -> Result<Option<Proxy>, PlaceError> {
+fn proxy(access: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
     let Some((name, url)) = access.first(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
     let proxy = Proxy::https(url)
-        .map_err(|_| PlaceError::new(format!("{name} is no address; give http://HOST:PORT")))?;
-    let except = access.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
-    Ok(Some(proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{except}")))))
+        .map_err(|_| LocationError::new(format!("{name} is no address; give http://HOST:PORT")))?;
+    let exclusions = access.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
+    Ok(Some(
+        proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{exclusions}"))),
+    ))
 }

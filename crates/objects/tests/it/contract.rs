@@ -13,7 +13,7 @@ pub(crate) async fn names(store: &dyn ObjectStore, prefix: &str) -> Vec<String> 
 }
 
 /// Takes an empty place.
-pub(crate) async fn holds(store: &dyn ObjectStore) {
+pub(crate) async fn assert_contract(store: &dyn ObjectStore) {
     assert_eq!(names(store, "").await, [""; 0]);
     let log: Vec<_> = (0..8).map(|number| format!("a/log/{number}")).collect();
     for name in log.iter().rev().map(String::as_str).chain(["ab/log/0", "top", "top"]) {

@@ -1,14 +1,14 @@
 //! Credentials of roles, from mocks of the services that give them out.
 
-use kvstore_objects::Fault;
-use kvstore_testkit::{Answer, StorageProxy};
+use kvstore_objects::StorageErrorKind;
+use kvstore_testkit::{MockResponse, StorageProxy};
 
 use crate::{
-    refusals::EMPTY_LISTING,
-    s3::{Variables, explained, opened},
+    error_responses::EMPTY_LISTING,
+    s3::{Variables, kind_and_message, open_store},
 };
 
-const PLACE: &str = "s3://my-bucket/orders";
+const LOCATION: &str = "s3://my-bucket/orders";
 const ROLE: &str = r#"{"AccessKeyId":"ASIAROLE","SecretAccessKey":"s","Token":"session","Expiration":"2200-01-01T00:00:00Z"}"#;
 const ASSUMED: &str = "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>ASIAROLE</AccessKeyId>\
     <SecretAccessKey>s</SecretAccessKey><SessionToken>session</SessionToken><Expiration>2200-01-01T00:00:00Z</Expiration>\
@@ -22,15 +22,17 @@ fn without_keys(mock: &StorageProxy, more: &[(&'static str, &str)]) -> Variables
 }
 
 #[tokio::test]
-async fn roles_of_instances_containers_and_web_identities_sign_requests() {
+async fn instance_container_and_web_identity_roles_sign_requests() {
     let mock = StorageProxy::mock(|request| match &*request.target {
-        "/latest/api/token" => Answer::new(200, "metadata-token"),
-        "/latest/meta-data/iam/security-credentials/" => Answer::new(200, "role"),
-        "/latest/meta-data/iam/security-credentials/role" => Answer::new(200, ROLE),
-        "/container" if request.header("authorization") == "identity" => Answer::new(200, ROLE),
-        target if target.ends_with("WebIdentityToken=identity") => Answer::new(200, ASSUMED),
-        _ if request.is_list() => Answer::new(200, EMPTY_LISTING),
-        _ => Answer::new(404, ""),
+        "/latest/api/token" => MockResponse::new(200, "metadata-token"),
+        "/latest/meta-data/iam/security-credentials/" => MockResponse::new(200, "role"),
+        "/latest/meta-data/iam/security-credentials/role" => MockResponse::new(200, ROLE),
+        "/container" if request.header("authorization") == "identity" => {
+            MockResponse::new(200, ROLE)
+        }
+        target if target.ends_with("WebIdentityToken=identity") => MockResponse::new(200, ASSUMED),
+        _ if request.is_list() => MockResponse::new(200, EMPTY_LISTING),
+        _ => MockResponse::new(404, ""),
     });
     let (mock, token) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&token, "identity").unwrap();
@@ -47,7 +49,8 @@ async fn roles_of_instances_containers_and_web_identities_sign_requests() {
         ),
         (&[("AWS_ROLE_ARN", "arn"), ("AWS_WEB_IDENTITY_TOKEN_FILE", token)], 1),
     ] {
-        let (store, before) = (opened(PLACE, &without_keys(&mock, more)), mock.requests().len());
+        let (store, before) =
+            (open_store(LOCATION, &without_keys(&mock, more)), mock.requests().len());
         for _ in 0..2 {
             store.list_with_delimiter(None).await.unwrap();
         }
@@ -63,9 +66,9 @@ async fn roles_of_instances_containers_and_web_identities_sign_requests() {
 }
 
 #[tokio::test]
-async fn missing_credentials_are_named_and_no_token_is_shown() {
+async fn credential_errors_name_the_variable_and_hide_the_token() {
     let (mock, token) = (
-        StorageProxy::mock(|_| Answer::error(403, "AccessDenied", "no")).unwrap(),
+        StorageProxy::mock(|_| MockResponse::error(403, "AccessDenied", "no")).unwrap(),
         tempfile::NamedTempFile::new().unwrap(),
     );
     std::fs::write(&token, "hidden").unwrap();
@@ -90,10 +93,14 @@ async fn missing_credentials_are_named_and_no_token_is_shown() {
             "AWS_ROLE_ARN can't be assumed: ",
         ),
     ] {
-        let (fault, text) =
-            explained(opened(PLACE, &without_keys(&mock, more)).list_with_delimiter(None).await);
-        let is_named = text.starts_with(&format!("no credentials for {PLACE}: {advice}"));
-        assert!(fault == Fault::Wrong && is_named && !text.contains("hidden"), "{text}");
+        let (kind, text) = kind_and_message(
+            open_store(LOCATION, &without_keys(&mock, more)).list_with_delimiter(None).await,
+        );
+        let is_named = text.starts_with(&format!("no credentials for {LOCATION}: {advice}"));
+        assert!(
+            kind == StorageErrorKind::Misconfigured && is_named && !text.contains("hidden"),
+            "{text}"
+        );
     }
     assert!(!mock.requests().iter().any(|request| request.is_list()));
 }
@@ -101,9 +108,11 @@ async fn missing_credentials_are_named_and_no_token_is_shown() {
 #[tokio::test]
 async fn a_container_token_file_may_end_with_a_newline() {
     let mock = StorageProxy::mock(|request| match &*request.target {
-        "/container" if request.header("authorization") == "identity" => Answer::new(200, ROLE),
-        _ if request.is_list() => Answer::new(200, EMPTY_LISTING),
-        _ => Answer::new(403, ""),
+        "/container" if request.header("authorization") == "identity" => {
+            MockResponse::new(200, ROLE)
+        }
+        _ if request.is_list() => MockResponse::new(200, EMPTY_LISTING),
+        _ => MockResponse::new(403, ""),
     });
     let (mock, token) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
     let url = format!("http://127.0.0.1:{}/container", mock.port());
@@ -113,21 +122,26 @@ async fn a_container_token_file_may_end_with_a_newline() {
     ];
     for contents in ["identity\n", "\u{feff}identity\r\n"] {
         std::fs::write(&token, contents).unwrap();
-        opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await.unwrap();
+        open_store(LOCATION, &without_keys(&mock, &more)).list_with_delimiter(None).await.unwrap();
     }
     std::fs::write(&token, "two\nlines").unwrap();
-    let (fault, text) =
-        explained(opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await);
-    assert!(fault == Fault::Wrong && text.contains("must contain a single line"), "{text}");
+    let (kind, text) = kind_and_message(
+        open_store(LOCATION, &without_keys(&mock, &more)).list_with_delimiter(None).await,
+    );
+    assert!(
+        kind == StorageErrorKind::Misconfigured && text.contains("must contain a single line"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
 async fn an_overloaded_metadata_service_is_a_temporary_failure() {
-    let mock = StorageProxy::mock(|_| Answer::new(503, "")).unwrap();
-    let (fault, text) =
-        explained(opened(PLACE, &without_keys(&mock, &[])).list_with_delimiter(None).await);
+    let mock = StorageProxy::mock(|_| MockResponse::new(503, "")).unwrap();
+    let (kind, text) = kind_and_message(
+        open_store(LOCATION, &without_keys(&mock, &[])).list_with_delimiter(None).await,
+    );
     assert!(
-        fault == Fault::Unreachable
+        kind == StorageErrorKind::Unreachable
             && text.contains("metadata service is unavailable")
             && text.contains("503"),
         "{text}"

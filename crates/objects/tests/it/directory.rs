@@ -8,28 +8,28 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use kvstore_objects::{Access, Fault, fault, message, open};
+use kvstore_objects::{AwsSettings, StorageErrorKind, error_kind, message, open};
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::contract::{holds, names};
+use crate::contract::{assert_contract, names};
 
-fn opened(path: &Path) -> Arc<dyn ObjectStore> {
-    open(&path.into(), &Access::default()).unwrap()
+fn open_store(path: &Path) -> Arc<dyn ObjectStore> {
+    open(&path.into(), &AwsSettings::default()).unwrap()
 }
 
 #[tokio::test]
-async fn a_directory_holds_objects_for_its_owner_alone() {
+async fn directory_store_meets_contract_and_files_are_private() {
     let root = tempfile::tempdir().unwrap();
-    holds(&*opened(root.path())).await;
+    assert_contract(&*open_store(root.path())).await;
     assert_eq!(fs::read_dir(root.path().join(".uploads")).unwrap().count(), 0);
     assert_eq!(fs::metadata(root.path().join("top")).unwrap().permissions().mode() & 0o077, 0);
 }
 
 #[tokio::test]
-async fn a_directory_that_is_away_is_neither_empty_nor_made_and_is_used_once_it_is_back() {
+async fn missing_directory_is_an_error_until_it_reappears() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("unmounted");
-    let store = opened(&path);
+    let store = open_store(&path);
     let expected =
         format!("there is no directory {}; make or mount it, or correct its name", path.display());
     for error in [
@@ -38,24 +38,24 @@ async fn a_directory_that_is_away_is_neither_empty_nor_made_and_is_used_once_it_
         store.delete(&"a/b".into()).await.unwrap_err(),
         store.list_with_delimiter(None).await.unwrap_err(),
     ] {
-        assert_eq!((fault(&error), message(&error)), (Fault::Wrong, expected.clone()));
+        assert_eq!(
+            (error_kind(&error), message(&error)),
+            (StorageErrorKind::Misconfigured, expected.clone())
+        );
     }
     fs::create_dir(&path).unwrap();
     store.put(&"a/b".into(), "x".into()).await.unwrap();
 }
 
 #[tokio::test]
-async fn uploads_that_were_cut_off_are_removed_and_files_of_the_system_are_not_listed() {
+async fn abandoned_uploads_are_deleted_and_system_files_are_not_listed() {
     let root = tempfile::tempdir().unwrap();
-    for folder in [".uploads", "lost+found"] {
-        fs::create_dir(root.path().join(folder)).unwrap();
-        File::create(root.path().join(folder).join("old"))
-            .unwrap()
-            .set_modified(UNIX_EPOCH)
-            .unwrap();
+    for dir in [".uploads", "lost+found"] {
+        fs::create_dir(root.path().join(dir)).unwrap();
+        File::create(root.path().join(dir).join("old")).unwrap().set_modified(UNIX_EPOCH).unwrap();
     }
     File::create(root.path().join(".uploads/under-way")).unwrap();
-    let store = opened(root.path());
+    let store = open_store(root.path());
     store.put(&"object".into(), "x".into()).await.unwrap();
     assert_eq!(names(&*store, "").await, ["object"]);
     assert!(

@@ -4,6 +4,6 @@
 mod contract;
 mod credentials;
 mod directory;
-mod refusals;
+mod error_responses;
 mod s3;
 mod tls;

@@ -2,53 +2,55 @@
 
 use std::{collections::BTreeMap, ffi::OsString, sync::Arc};
 
-use kvstore_objects::{Access, Fault, fault, message, open};
-use kvstore_testkit::{Answer, Moto, StorageProxy, Treatment};
+use kvstore_objects::{AwsSettings, StorageErrorKind, error_kind, message, open};
+use kvstore_testkit::{MockResponse, Moto, ProxyAction, StorageProxy};
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::contract::holds;
+use crate::contract::assert_contract;
 
 pub(crate) type Variables = BTreeMap<&'static str, OsString>;
 
-pub(crate) fn opened(place: &str, variables: &Variables) -> Arc<dyn ObjectStore> {
-    let access = Access::from_variables(|name| Some(variables.get(name)?.to_str()?.to_owned()));
-    open(&place.parse().unwrap(), &access).unwrap()
+pub(crate) fn open_store(location: &str, variables: &Variables) -> Arc<dyn ObjectStore> {
+    let access =
+        AwsSettings::from_variables(|name| Some(variables.get(name)?.to_str()?.to_owned()));
+    open(&location.parse().unwrap(), &access).unwrap()
 }
 
 /// The kind and the sentence of an error, which is also its source.
-pub(crate) fn explained<T>(result: object_store::Result<T>) -> (Fault, String) {
+pub(crate) fn kind_and_message<T>(result: object_store::Result<T>) -> (StorageErrorKind, String) {
     let error = result.map(drop).unwrap_err();
     assert_eq!(std::error::Error::source(&error).unwrap().to_string(), message(&error));
-    (fault(&error), message(&error))
+    (error_kind(&error), message(&error))
 }
 
 fn proxied() -> (StorageProxy, Arc<dyn ObjectStore>) {
     let moto = Moto::shared().unwrap();
     let proxy = StorageProxy::start(moto.port()).unwrap();
-    let store = opened(&format!("s3://{}/orders", moto.new_bucket().unwrap()), &proxy.variables());
+    let store =
+        open_store(&format!("s3://{}/orders", moto.new_bucket().unwrap()), &proxy.variables());
     (proxy, store)
 }
 
 #[tokio::test]
-async fn a_path_in_a_bucket_holds_objects_and_is_listed_in_pages() {
+async fn bucket_store_meets_contract_and_paginates_listings() {
     let moto = Moto::shared().unwrap();
     let (bucket, proxy) = (moto.new_bucket().unwrap(), StorageProxy::start(moto.port()).unwrap());
     moto.put(&bucket, "orders-eu/top", b"of another store").unwrap();
-    let store = opened(&format!("s3://{bucket}/orders"), &proxy.variables());
+    let store = open_store(&format!("s3://{bucket}/orders"), &proxy.variables());
     assert!(proxy.requests().is_empty() && !format!("{store:?}").contains("secret"));
-    holds(&*store).await;
+    assert_contract(&*store).await;
     assert_eq!(moto.get(&bucket, "orders/top").unwrap(), b"top");
     assert!(proxy.requests().iter().any(|request| request.target.contains("continuation-token")));
 }
 
 #[tokio::test]
-async fn requests_that_are_lost_cut_or_refused_are_sent_again() {
+async fn lost_truncated_or_throttled_requests_are_retried() {
     let (proxy, store) = proxied();
     let mut faults = [
-        Treatment::LoseRequest,
-        Treatment::Answer(Answer::slow_down()),
-        Treatment::LoseAnswer,
-        Treatment::CutAnswer,
+        ProxyAction::DropRequest,
+        ProxyAction::Respond(MockResponse::slow_down()),
+        ProxyAction::DropResponse,
+        ProxyAction::TruncateResponse,
     ]
     .into_iter()
     .cycle();
@@ -59,40 +61,47 @@ async fn requests_that_are_lost_cut_or_refused_are_sent_again() {
             && failed.insert((request.method.clone(), request.target.clone()))
         {
             true => faults.next().unwrap(),
-            false => Treatment::Pass,
+            false => ProxyAction::Pass,
         }
     });
-    holds(&*store).await;
+    assert_contract(&*store).await;
 }
 
 #[tokio::test]
-async fn a_download_that_breaks_goes_on_where_it_was() {
+async fn interrupted_download_resumes_where_it_stopped() {
     let (proxy, store) = proxied();
     let content: Vec<u8> = (0..100_000).map(|at| (at % 251) as u8).collect();
     store.put(&"table".into(), content.clone().into()).await.unwrap();
     proxy.script(|request| {
-        if request.header("range").is_empty() { Treatment::CutAnswer } else { Treatment::Pass }
+        if request.header("range").is_empty() {
+            ProxyAction::TruncateResponse
+        } else {
+            ProxyAction::Pass
+        }
     });
     assert!(store.get(&"table".into()).await.unwrap().bytes().await.unwrap() == content);
     assert!(proxy.requests().last().unwrap().header("range").ends_with("-99999"));
 }
 
 #[tokio::test]
-async fn signatures_and_rights_pass_the_check_of_a_server() {
+async fn server_verifies_signatures_and_permissions() {
     let moto = Moto::start(1000).unwrap();
-    let place = format!("s3://{}/orders", moto.new_bucket().unwrap());
-    let mut variables = moto.admit_only(&["s3:PutObject", "s3:GetObject"]).unwrap();
-    let store = opened(&place, &variables);
+    let location = format!("s3://{}/orders", moto.new_bucket().unwrap());
+    let mut variables = moto.allow_only(&["s3:PutObject", "s3:GetObject"]).unwrap();
+    let store = open_store(&location, &variables);
     store.put(&"a/b".into(), "text".into()).await.unwrap();
     assert_eq!(store.get(&"a/b".into()).await.unwrap().bytes().await.unwrap(), "text");
-    let (kind, text) = explained(store.delete(&"a/b".into()).await);
+    let (kind, text) = kind_and_message(store.delete(&"a/b".into()).await);
     assert!(
-        kind == Fault::Wrong
-            && text.contains(&format!("may not delete in {place}; it needs s3:ListBucket")),
+        kind == StorageErrorKind::Misconfigured
+            && text.contains(&format!("may not delete in {location}; it needs s3:ListBucket")),
         "{text}"
     );
 
     variables.insert("AWS_SECRET_ACCESS_KEY", "another".into());
-    let (kind, text) = explained(opened(&place, &variables).get(&"a/b".into()).await);
-    assert!(kind == Fault::Wrong && text.ends_with("correct AWS_SECRET_ACCESS_KEY"), "{text}");
+    let (kind, text) = kind_and_message(open_store(&location, &variables).get(&"a/b".into()).await);
+    assert!(
+        kind == StorageErrorKind::Misconfigured && text.ends_with("correct AWS_SECRET_ACCESS_KEY"),
+        "{text}"
+    );
 }

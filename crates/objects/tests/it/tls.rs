@@ -6,20 +6,20 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_objects::Fault;
-use kvstore_testkit::{Answer, Authority, StorageProxy};
+use kvstore_objects::StorageErrorKind;
+use kvstore_testkit::{MockResponse, StorageProxy, TestCa};
 use rustls::{
     ServerConfig, ServerConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 
 use crate::{
-    refusals::EMPTY_LISTING,
-    s3::{explained, opened},
+    error_responses::EMPTY_LISTING,
+    s3::{kind_and_message, open_store},
 };
 
 /// A server that answers each request with an empty listing. Returns its port.
-fn serve(authority: &Authority) -> u16 {
+fn serve(authority: &TestCa) -> u16 {
     let issued = authority.issue(&["127.0.0.1"]).unwrap();
     let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
@@ -31,12 +31,12 @@ fn serve(authority: &Authority) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| drop(answer(stream, &config)))
+        listener.incoming().flatten().for_each(|stream| drop(respond(stream, &config)))
     });
     port
 }
 
-fn answer(stream: TcpStream, config: &Arc<ServerConfig>) -> io::Result<()> {
+fn respond(stream: TcpStream, config: &Arc<ServerConfig>) -> io::Result<()> {
     let mut stream = BufReader::new(StreamOwned::new(
         ServerConnection::new(Arc::clone(config)).unwrap(),
         stream,
@@ -51,23 +51,24 @@ fn answer(stream: TcpStream, config: &Arc<ServerConfig>) -> io::Result<()> {
 }
 
 #[tokio::test]
-async fn an_authority_of_its_own_is_named_by_a_variable_and_loopback_needs_no_proxy() {
-    let (authority, other) = (Authority::new().unwrap(), Authority::new().unwrap());
-    let (port, proxy) = (serve(&authority), StorageProxy::mock(|_| Answer::new(502, "")).unwrap());
+async fn custom_ca_bundle_is_trusted_and_loopback_bypasses_the_proxy() {
+    let (authority, other) = (TestCa::new().unwrap(), TestCa::new().unwrap());
+    let (port, proxy) =
+        (serve(&authority), StorageProxy::mock(|_| MockResponse::new(502, "")).unwrap());
     let mut variables = proxy.variables();
     variables.insert("AWS_ENDPOINT_URL", format!("https://127.0.0.1:{port}").into());
     variables.insert("HTTPS_PROXY", format!("127.0.0.1:{}", proxy.port()).into());
 
     variables.insert("AWS_CA_BUNDLE", other.file().into());
-    let (fault, text) =
-        explained(opened("s3://bucket", &variables).list_with_delimiter(None).await);
+    let (kind, text) =
+        kind_and_message(open_store("s3://bucket", &variables).list_with_delimiter(None).await);
     assert!(
-        fault == Fault::Wrong
+        kind == StorageErrorKind::Misconfigured
             && text.ends_with("give the authority's certificate as AWS_CA_BUNDLE"),
         "{text}"
     );
 
     variables.insert("AWS_CA_BUNDLE", authority.file().into());
-    opened("s3://bucket", &variables).list_with_delimiter(None).await.unwrap();
+    open_store("s3://bucket", &variables).list_with_delimiter(None).await.unwrap();
     assert!(proxy.requests().is_empty());
 }

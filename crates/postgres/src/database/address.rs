@@ -3,8 +3,8 @@
 
 use percent_encoding::percent_decode_str;
 
-const MODE: &str = "sslmode";
-const ROOTS: &str = "sslrootcert";
+const SSLMODE: &str = "sslmode";
+const SSLROOTCERT: &str = "sslrootcert";
 /// Parameters of libpq that change nothing here: there is no Kerberos, texts are UTF-8, and a primary is looked for whatever is asked.
 #[rustfmt::skip]
 const IGNORED: &[&str] = &[
@@ -13,7 +13,7 @@ const IGNORED: &[&str] = &[
 
 /// What an address says of TLS and of ports, and the rest of it.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Address {
+pub(super) struct ConnectionString {
     pub(super) rest: String,
     pub(super) mode: Option<String>,
     pub(super) roots: Option<String>,
@@ -21,20 +21,20 @@ pub(super) struct Address {
     pub(super) ports: Option<String>,
 }
 
-impl Address {
+impl ConnectionString {
     /// Takes an address apart. One that is malformed is left to the library, which says so.
     pub(super) fn parse(text: &str) -> Self {
         let is_url = ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme));
-        if is_url { Self::of_url(text) } else { Self::of_list(text) }
+        if is_url { Self::parse_url(text) } else { Self::parse_key_values(text) }
     }
 
     /// Takes a parameter, or gives the name that the library has for it.
-    fn take<'a>(&mut self, name: &'a str, value: &str) -> Option<&'a str> {
+    fn extract_parameter<'a>(&mut self, name: &'a str, value: &str) -> Option<&'a str> {
         match name {
-            MODE => self.mode = Some(value.to_owned()),
+            SSLMODE => self.mode = Some(value.to_owned()),
             // As drivers for Java have it; libpq takes it in URLs.
             "ssl" if value == "true" => drop(self.mode.get_or_insert("require".into())),
-            ROOTS => self.roots = Some(value.to_owned()),
+            SSLROOTCERT => self.roots = Some(value.to_owned()),
             "port" => self.ports = Some(value.to_owned()),
             "keepalives_count" => return Some("keepalives_retries"),
             ignored if IGNORED.contains(&ignored) => {}
@@ -43,13 +43,13 @@ impl Address {
         None
     }
 
-    fn of_url(text: &str) -> Self {
+    fn parse_url(text: &str) -> Self {
         // A password may hold a question mark.
         let host = text.find('@').unwrap_or_default();
-        let Some(mark) = text.split_at(host).1.find('?') else {
+        let Some(query_start) = text.split_at(host).1.find('?') else {
             return Self { rest: text.to_owned(), ..Self::default() };
         };
-        let (before, query) = text.split_at(host + mark);
+        let (before, query) = text.split_at(host + query_start);
         let mut address = Self { rest: before.to_owned(), ..Self::default() };
         let mut separator = '?';
         for pair in query.trim_start_matches('?').split('&') {
@@ -58,7 +58,9 @@ impl Address {
                 separator = '&';
                 continue;
             };
-            if let Some(name) = address.take(name, &percent_decode_str(value).decode_utf8_lossy()) {
+            if let Some(name) =
+                address.extract_parameter(name, &percent_decode_str(value).decode_utf8_lossy())
+            {
                 address.rest.push_str(&format!("{separator}{name}={value}"));
                 separator = '&';
             }
@@ -66,18 +68,18 @@ impl Address {
         address
     }
 
-    fn of_list(text: &str) -> Self {
+    fn parse_key_values(text: &str) -> Self {
         let mut address = Self::default();
-        let mut left = text;
-        while let Some((name, after)) = left.split_once('=') {
+        let mut remaining = text;
+        while let Some((name, after)) = remaining.split_once('=') {
             let after = after.trim_start();
             let (raw, value) = value(after);
-            left = after.strip_prefix(raw).unwrap_or_default();
-            if let Some(name) = address.take(name.trim(), &value) {
+            remaining = after.strip_prefix(raw).unwrap_or_default();
+            if let Some(name) = address.extract_parameter(name.trim(), &value) {
                 address.rest.push_str(&format!("{name}={raw} "));
             }
         }
-        address.rest.push_str(left);
+        address.rest.push_str(remaining);
         address
     }
 }
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_tls_is_taken_out_of_both_forms() {
+    fn tls_parameters_are_extracted_from_both_syntaxes() {
         for (text, rest, mode, roots) in [
             ("postgres://u:p@h/d", "postgres://u:p@h/d", None, None),
             ("postgres://u:a?b@h/d?sslmode=require", "postgres://u:a?b@h/d", Some("require"), None),
@@ -133,7 +135,7 @@ mod tests {
                 Some("/a 'b"),
             ),
         ] {
-            let address = Address::parse(text);
+            let address = ConnectionString::parse(text);
             assert_eq!(address.rest.trim(), rest, "of {text}");
             assert_eq!(
                 (address.mode.as_deref(), address.roots.as_deref()),
@@ -144,18 +146,18 @@ mod tests {
     }
 
     #[test]
-    fn a_port_among_the_parameters_is_told_apart() {
+    fn port_parameter_is_extracted() {
         for text in ["postgres://h/d?port=5433", "host=h port=5433 dbname=d"] {
-            let address = Address::parse(text);
+            let address = ConnectionString::parse(text);
             assert_eq!(address.ports.as_deref(), Some("5433"), "of {text}");
             assert!(!address.rest.contains("5433"), "{}", address.rest);
         }
     }
 
     #[test]
-    fn what_is_malformed_is_left_to_the_library() {
+    fn malformed_input_is_passed_through() {
         for text in ["", "nonsense", "host", "host='open"] {
-            assert_eq!(Address::parse(text).rest.trim(), text);
+            assert_eq!(ConnectionString::parse(text).rest.trim(), text);
         }
     }
 }

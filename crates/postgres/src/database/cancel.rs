@@ -17,19 +17,19 @@ use tokio::{
 use tokio_postgres::{CancelToken, config::Host, tls::MakeTlsConnect};
 
 use super::{
-    limits::{DATABASE_CONNECT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_MIGRATION_LOOK_MS},
-    target::Target,
+    limits::{DATABASE_CONNECT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_MIGRATION_POLL_MS},
+    target::ConnectTarget,
     tls::Tls,
 };
 
 /// Ends a session that is given up while it is prepared. The server does not notice that by itself while it waits for a lock, and sessions
 /// would pile up.
-pub(super) struct GiveUp<'a> {
+pub(super) struct CancelOnDrop<'a> {
     pub(super) session: Option<(CancelToken, AbortHandle)>,
-    pub(super) target: &'a Target,
+    pub(super) target: &'a ConnectTarget,
 }
 
-impl Drop for GiveUp<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         let (Some((token, task)), Ok(runtime)) =
             (self.session.take(), tokio::runtime::Handle::try_current())
@@ -41,17 +41,17 @@ impl Drop for GiveUp<'_> {
             // It ends by itself with the next answer, unless the server waits for a lock.
             let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
             while !task.is_finished() && Instant::now() < deadline {
-                tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_LOOK_MS)).await;
+                tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
             }
             if !task.is_finished() {
-                end_now(token, task, target);
+                cancel_and_close(token, task, target);
             }
         });
     }
 }
 
 /// Cancels what the server does for a connection, and closes it.
-pub(super) fn end_now(token: CancelToken, task: AbortHandle, target: Target) {
+pub(super) fn cancel_and_close(token: CancelToken, task: AbortHandle, target: ConnectTarget) {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return task.abort() };
     runtime.spawn(async move {
         let limit = Duration::from_millis(DATABASE_CONNECT_MS_MAX);
@@ -63,7 +63,7 @@ pub(super) fn end_now(token: CancelToken, task: AbortHandle, target: Target) {
 }
 
 /// Asks for the end of a connection's statement. Where that fails, the statement's own time limit ends it.
-async fn cancel(token: &CancelToken, target: Target) {
+async fn cancel(token: &CancelToken, target: ConnectTarget) {
     let (port, tls) = (target.port(0), target.tls);
     match (target.config.get_hosts(), target.config.get_hostaddrs()) {
         ([Host::Tcp(name)], []) => {
@@ -71,8 +71,10 @@ async fn cancel(token: &CancelToken, target: Target) {
                 send(token, stream, tls, name).await;
             }
         }
-        ([Host::Unix(folder)], []) => {
-            if let Ok(stream) = UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await {
+        ([Host::Unix(socket_dir)], []) => {
+            if let Ok(stream) =
+                UnixStream::connect(socket_dir.join(format!(".s.PGSQL.{port}"))).await
+            {
                 send(token, stream, tls, "").await;
             }
         }
@@ -85,14 +87,14 @@ async fn send<S>(token: &CancelToken, stream: S, mut tls: Tls, host: &str)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Ok(tls) = MakeTlsConnect::<UntilClosed<S>>::make_tls_connect(&mut tls, host);
-    drop(token.cancel_query_raw(UntilClosed(stream), tls).await);
+    let Ok(tls) = MakeTlsConnect::<WaitForPeerClose<S>>::make_tls_connect(&mut tls, host);
+    drop(token.cancel_query_raw(WaitForPeerClose(stream), tls).await);
 }
 
 /// A stream whose shutdown waits until the other side has closed it.
-struct UntilClosed<S>(S);
+struct WaitForPeerClose<S>(S);
 
-impl<S: AsyncRead + Unpin> AsyncRead for UntilClosed<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WaitForPeerClose<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -102,7 +104,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for UntilClosed<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for UntilClosed<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WaitForPeerClose<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -118,9 +120,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for UntilClosed<S> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let mut scratch = [0; 64];
-            let mut answer = ReadBuf::new(&mut scratch);
-            ready!(Pin::new(&mut self.0).poll_read(cx, &mut answer))?;
-            if answer.filled().is_empty() {
+            let mut buffer = ReadBuf::new(&mut scratch);
+            ready!(Pin::new(&mut self.0).poll_read(cx, &mut buffer))?;
+            if buffer.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
         }

@@ -1,5 +1,5 @@
-//! `ClockWatch`: tells when the database's clock jumps. Store time follows it all the same, since the statements of all nodes read it, as
-//! far back as to the saved time.
+//! `ClockMonitor`: tells when the database's clock jumps. Store time follows it all the same, since
+//! the statements of all nodes read it, as far back as to the saved time.
 
 use std::time::Instant;
 
@@ -9,19 +9,19 @@ use kvstore_types::{Timestamp, limits::CLOCK_JUMP_SECONDS_MAX};
 const BEHIND_MICROS_MAX: i64 = 1_000_000;
 
 #[derive(Default)]
-pub(super) struct ClockWatch {
+pub(super) struct ClockMonitor {
     /// What it showed, and when.
-    before: Option<(Instant, i64)>,
+    previous: Option<(Instant, i64)>,
     /// Store time waits for it.
     is_behind: bool,
 }
 
-impl ClockWatch {
+impl ClockMonitor {
     /// Compares a reading of the database's clock, in microseconds, with the one before and with the saved time. A failover to a server
     /// whose clock is another looks the same as a jump.
-    pub(super) fn look(&mut self, database: i64, saved: Timestamp) {
+    pub(super) fn observe(&mut self, database: i64, saved: Timestamp) {
         let behind = saved.as_micros().saturating_sub(database);
-        if self.begins_to_wait(behind) {
+        if self.just_fell_behind(behind) {
             tracing::warn!(
                 seconds = behind / 1_000_000 + 1,
                 "the database's clock was ahead and was set back: nothing expires until it shows the time again that it had reached"
@@ -36,7 +36,7 @@ impl ClockWatch {
     }
 
     /// Whether store time begins to wait for the clock.
-    fn begins_to_wait(&mut self, behind: i64) -> bool {
+    fn just_fell_behind(&mut self, behind: i64) -> bool {
         let was_behind = self.is_behind;
         self.is_behind = behind > if was_behind { 0 } else { BEHIND_MICROS_MAX };
         self.is_behind && !was_behind
@@ -44,10 +44,10 @@ impl ClockWatch {
 
     /// How many microseconds further than this machine's monotonic clock the database's went, if that is too far.
     fn jump(&mut self, at: Instant, database: i64) -> Option<i64> {
-        let (before_at, before) = self.before.replace((at, database))?;
+        let (before_at, previous) = self.previous.replace((at, database))?;
         let elapsed =
             i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
-        let jump = database.saturating_sub(before).saturating_sub(elapsed);
+        let jump = database.saturating_sub(previous).saturating_sub(elapsed);
         (jump.unsigned_abs() > CLOCK_JUMP_SECONDS_MAX * 1_000_000).then_some(jump)
     }
 }
@@ -61,25 +61,25 @@ mod tests {
     const HOUR: i64 = 3_600_000_000;
 
     #[test]
-    fn a_jump_is_told_once_either_way_and_slow_looks_are_none() {
-        let (mut watch, start) = (ClockWatch::default(), Instant::now());
+    fn jumps_are_reported_once_and_infrequent_readings_are_not_jumps() {
+        let (mut monitor, start) = (ClockMonitor::default(), Instant::now());
         let after = |seconds: u64| start + Duration::from_secs(seconds);
-        assert_eq!(watch.jump(start, 5 * HOUR), None, "nothing to compare with");
-        assert_eq!(watch.jump(after(7_200), 7 * HOUR), None, "two hours on both clocks");
-        assert_eq!(watch.jump(after(7_201), 9 * HOUR + 1_000_000), Some(2 * HOUR), "ahead");
-        assert_eq!(watch.jump(after(7_202), 9 * HOUR + 2_000_000), None, "told before");
-        assert_eq!(watch.jump(after(7_203), 3_000_000), Some(-9 * HOUR), "back");
+        assert_eq!(monitor.jump(start, 5 * HOUR), None, "nothing to compare with");
+        assert_eq!(monitor.jump(after(7_200), 7 * HOUR), None, "two hours on both clocks");
+        assert_eq!(monitor.jump(after(7_201), 9 * HOUR + 1_000_000), Some(2 * HOUR), "ahead");
+        assert_eq!(monitor.jump(after(7_202), 9 * HOUR + 2_000_000), None, "told before");
+        assert_eq!(monitor.jump(after(7_203), 3_000_000), Some(-9 * HOUR), "back");
         assert_eq!(
-            watch.jump(after(7_204), HOUR + 4_000_000),
+            monitor.jump(after(7_204), HOUR + 4_000_000),
             None,
             "an hour exactly is not too far"
         );
     }
     #[test]
-    fn a_clock_that_store_time_waits_for_is_told_once() {
-        let mut watch = ClockWatch::default();
-        let told = [0, 900_000, 30_000_000, 2_000_000, 500_000, 0, 500_000]
-            .map(|behind| watch.begins_to_wait(behind));
-        assert_eq!(told, [false, false, true, false, false, false, false]);
+    fn clock_behind_saved_time_is_reported_once() {
+        let mut monitor = ClockMonitor::default();
+        let reported = [0, 900_000, 30_000_000, 2_000_000, 500_000, 0, 500_000]
+            .map(|behind| monitor.just_fell_behind(behind));
+        assert_eq!(reported, [false, false, true, false, false, false, false]);
     }
 }

@@ -13,34 +13,34 @@ use tokio::time::{error::Elapsed, timeout};
 use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
 
 use super::{
-    connection::within,
-    error::{Failure, Fault, conflict, is_broken, is_conflict, told},
+    connection::with_response_timeout,
+    error::{AttemptFailure, QueryError, conflict, describe_error, is_broken, is_conflict},
     limits::DATABASE_STATEMENT_ROWS_MAX,
-    plan::{FinalRecord, FinalRow, Plan, Snapshot},
-    pool::{Lease, leave},
-    pooling::{Pooling, Purpose},
+    plan::{CommitPlan, FinalRecord, FinalRow, Snapshot},
+    pool::{Lease, roll_back},
+    pooling::{Pooling, TransactionKind},
     rows::{self, bigint, micros},
-    shared::{Shared, Source},
+    shared::{PostgresState, RevisionSource},
 };
-use crate::json_mark::marked;
+use crate::json_tag::tagged_media_type;
 
 /// What a group takes hold of before it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Hold {
+pub(super) enum LockMode {
     /// Nothing: whoever commits first is first.
-    Nothing,
+    Optimistic,
     /// Its rows, so that nobody else is first again.
     Rows,
 }
 
-impl Shared {
+impl PostgresState {
     /// Reads what a group rests on. Rows come before records and the clock: a record that is absent then was absent when the rows were
     /// read, and a drawn revision is greater than all of theirs.
     pub(super) async fn snapshot(
         &self,
         batches: &[&WriteBatch],
-        hold: Hold,
-    ) -> Result<(Lease, Snapshot), Failure> {
+        lock_mode: LockMode,
+    ) -> Result<(Lease, Snapshot), AttemptFailure> {
         let mut keys: Vec<_> =
             batches.iter().flat_map(|batch| batch.items()).map(|item| item.key.as_str()).collect();
         keys.sort_unstable();
@@ -50,17 +50,17 @@ impl Shared {
             .filter_map(|batch| batch.idempotency())
             .map(|(key, _)| key.as_str())
             .collect();
-        let members = bigint(batches.len() as u64);
-        let (keyed, counted): ([&(dyn ToSql + Sync); 1], [&(dyn ToSql + Sync); 1]) =
-            ([&keys], [&members]);
-        let mut lease = self.pool.get().await.map_err(Failure::Final)?;
-        if hold == Hold::Rows {
+        let batch_count = bigint(batches.len() as u64);
+        let (key_params, count_params): ([&(dyn ToSql + Sync); 1], [&(dyn ToSql + Sync); 1]) =
+            ([&keys], [&batch_count]);
+        let mut lease = self.pool.get().await.map_err(AttemptFailure::Final)?;
+        if lock_mode == LockMode::Rows {
             lease.begin();
         }
-        let answer = within(async {
+        let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
-            let held = async {
-                if hold == Hold::Nothing {
+            let locked = async {
+                if lock_mode == LockMode::Optimistic {
                     return Ok(());
                 }
                 // In the order of the keys, as every writer locks them.
@@ -68,7 +68,8 @@ impl Shared {
                     keys.iter()
                         .map(|key| async { connection.execute(&statements.hold, &[key]).await }),
                 );
-                tokio::try_join!(biased; connection.start(Purpose::Write), rows).map(drop)
+                tokio::try_join!(biased; connection.begin_transaction(TransactionKind::Write), rows)
+                    .map(drop)
             };
             let records = async {
                 if requests.is_empty() {
@@ -79,23 +80,28 @@ impl Shared {
             };
             tokio::try_join!(
                 biased;
-                held,
-                connection.query(&statements.headers, &keyed),
+                locked,
+                connection.query(&statements.headers, &key_params),
                 records,
-                connection.query_one(&statements.draw, &counted)
+                connection.query_one(&statements.draw, &count_params)
             )
         });
-        let answer = answer.await;
-        let ((), rows, records, drawn) = match lease.settle(answer) {
-            Ok(answers) => answers,
-            Err(fault) => return Err(undone(lease, fault).await),
+        let result = result.await;
+        let ((), rows, records, allocation) = match lease.check_result(result) {
+            Ok(results) => results,
+            Err(error) => return Err(roll_back_after(lease, error).await),
         };
-        let mut snapshot = self.gather(&rows, &records, &drawn).map_err(Failure::Final)?;
+        let mut snapshot =
+            self.build_snapshot(&rows, &records, &allocation).map_err(AttemptFailure::Final)?;
         let greatest = snapshot.rows.values().map(|stored| stored.header.revision).max();
         let is_behind = snapshot.revisions.iter().min().copied() <= greatest;
-        if is_behind || !self.is_sure_of(Source::of(&drawn).map_err(Failure::Final)?) {
-            if lease.is_begun() {
-                leave(lease).await;
+        if is_behind
+            || !self.is_verified_source(
+                RevisionSource::from_row(&allocation).map_err(AttemptFailure::Final)?,
+            )
+        {
+            if lease.in_transaction() {
+                roll_back(lease).await;
             } else {
                 drop(lease);
             }
@@ -107,8 +113,8 @@ impl Shared {
             Ok(values) => snapshot.values = values,
             Err(failure) => {
                 // After a final one the database may not answer any more.
-                if lease.is_begun() && !matches!(failure, Failure::Final(_)) {
-                    leave(lease).await;
+                if lease.in_transaction() && !matches!(failure, AttemptFailure::Final(_)) {
+                    roll_back(lease).await;
                 }
                 return Err(failure);
             }
@@ -116,12 +122,17 @@ impl Shared {
         Ok((lease, snapshot))
     }
 
-    fn gather(&self, rows: &[Row], records: &[Row], drawn: &Row) -> Result<Snapshot, StoreError> {
-        let clock: i64 = rows::column(drawn, 0)?;
-        let now = self.time.read(drawn, 0)?;
-        let server = rows::number(drawn, 2)?;
-        self.note_server(server);
-        let revisions: Vec<i64> = rows::column(drawn, 4)?;
+    fn build_snapshot(
+        &self,
+        rows: &[Row],
+        records: &[Row],
+        allocation: &Row,
+    ) -> Result<Snapshot, StoreError> {
+        let clock: i64 = rows::column(allocation, 0)?;
+        let now = self.time.read(allocation, 0)?;
+        let server = rows::number(allocation, 2)?;
+        self.record_server(server);
+        let revisions: Vec<i64> = rows::column(allocation, 4)?;
         let mut revisions: Vec<_> =
             revisions.into_iter().map(|number| Revision(number.unsigned_abs())).collect();
         revisions.sort_unstable();
@@ -134,7 +145,7 @@ impl Shared {
             Ok((
                 rows::column(row, 0)?,
                 record.map_err(|error| {
-                    StoreError::Damaged(format!("an idempotency record: {error}"))
+                    StoreError::Corrupt(format!("an idempotency record: {error}"))
                 })?,
             ))
         };
@@ -155,32 +166,37 @@ impl Shared {
     pub(super) async fn commit(
         &self,
         mut lease: Lease,
-        plan: &Plan<'_>,
+        plan: &CommitPlan<'_>,
         snapshot: &Snapshot,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AttemptFailure> {
         let (rows, records) = (plan.rows(), plan.records());
         let chunks: Vec<_> = rows
             .chunks(DATABASE_STATEMENT_ROWS_MAX)
-            .map(|rows| RowArrays::of(rows, snapshot.latest_arrival))
+            .map(|rows| RowArrays::build(rows, snapshot.latest_arrival))
             .collect();
-        let records = RecordArrays::of(&records);
+        let records = RecordArrays::build(&records);
         if let [chunk] = &chunks[..]
             && records.keys.is_empty()
             && plan.deadline.is_none()
-            && !lease.is_begun()
+            && !lease.in_transaction()
             && !self.is_contended()
             && lease.pooling == Pooling::Session
         {
-            return self.write_at_once(lease, chunk).await;
+            return self.write_autocommit(lease, chunk).await;
         }
-        let is_begun = lease.is_begun();
+        let in_transaction = lease.in_transaction();
         // A pooler may have gone over to another server since.
-        let asks = plan.deadline.is_some() || lease.pooling == Pooling::Transaction;
+        let needs_clock = plan.deadline.is_some() || lease.pooling == Pooling::Transaction;
         lease.begin();
-        let answer = within(async {
+        let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
-            let begin =
-                async { if is_begun { Ok(()) } else { connection.start(Purpose::Write).await } };
+            let begin = async {
+                if in_transaction {
+                    Ok(())
+                } else {
+                    connection.begin_transaction(TransactionKind::Write).await
+                }
+            };
             let upserts = join_all(chunks.iter().map(|chunk| async {
                 connection.query_one(&statements.upsert, &chunk.parameters()).await
             }));
@@ -192,46 +208,56 @@ impl Shared {
                 }
             };
             let clock = async {
-                if asks { connection.query_opt(&statements.clock, &[]).await } else { Ok(None) }
+                if needs_clock {
+                    connection.query_opt(&statements.clock, &[]).await
+                } else {
+                    Ok(None)
+                }
             };
-            let (begun, upserts, requests, clock) =
+            let (begin_result, upserts, requests, clock) =
                 tokio::join!(biased; begin, upserts, requests, clock);
             // What follows a BEGIN that failed by itself commits by itself.
             let has_written =
                 upserts.iter().any(Result::is_ok) || (!records.keys.is_empty() && requests.is_ok());
-            if begun.is_err() && has_written {
+            if begin_result.is_err() && has_written {
                 return Ok(None);
             }
-            begun?;
+            begin_result?;
             let mut written = 0;
             for upsert in upserts {
                 written += upsert?.try_get::<_, i64>(0)?.unsigned_abs();
             }
             Ok(Some((written + requests?, clock?)))
         });
-        let answer = answer.await;
-        let answer = match lease.settle(answer) {
-            Ok(answer) => answer,
-            Err(fault) => return Err(undone(lease, fault).await),
+        let result = result.await;
+        let result = match lease.check_result(result) {
+            Ok(result) => result,
+            Err(error) => return Err(roll_back_after(lease, error).await),
         };
-        let Some((written, clock)) = answer else {
-            return Err(Failure::Final(Reason::DatabaseUnavailable.outcome_unknown(
+        let Some((written, clock)) = result else {
+            return Err(AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(
                 "the database did not begin a transaction, and took what was in it",
             )));
         };
-        let wanted = (rows.len() + records.keys.len()) as u64;
-        if written != wanted
-            || self.is_too_late(plan, snapshot.server, clock.as_ref()).map_err(Failure::Final)?
+        let expected = (rows.len() + records.keys.len()) as u64;
+        if written != expected
+            || self
+                .is_too_late(plan, snapshot.server, clock.as_ref())
+                .map_err(AttemptFailure::Final)?
         {
-            leave(lease).await;
+            roll_back(lease).await;
             return Err(conflict());
         }
-        finish(lease).await
+        commit_transaction(lease).await
     }
 
     /// Writes rows by one statement that is a transaction by itself: a round trip less. It has no place for the limits of a
     /// transaction. A conflict makes it fail, and the server logs that; so after one it is left aside for a while.
-    async fn write_at_once(&self, mut lease: Lease, rows: &RowArrays<'_>) -> Result<(), Failure> {
+    async fn write_autocommit(
+        &self,
+        mut lease: Lease,
+        rows: &RowArrays<'_>,
+    ) -> Result<(), AttemptFailure> {
         let count = bigint(rows.keys.len() as u64);
         let mut parameters: Vec<&(dyn ToSql + Sync)> = rows.parameters().to_vec();
         parameters.push(&count);
@@ -244,18 +270,18 @@ impl Shared {
             Ok(Err(error))
                 if error.code().is_some()
                     && !is_broken(&error)
-                    && !is_undecided(&error)
+                    && !is_outcome_unknown(&error)
                     && lease.warnings() == warnings =>
             {
-                lease.examine(&error);
+                lease.inspect_error(&error);
                 lease.end();
                 if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
-                    self.note_contended();
+                    self.record_contention();
                     return Err(conflict());
                 }
-                Err(Fault::Database(error).into())
+                Err(QueryError::Database(error).into())
             }
-            answer => conclude(lease, warnings, answer.map(|written| written.map(drop))),
+            result => commit_outcome(lease, warnings, result.map(|written| written.map(drop))),
         }
     }
 
@@ -263,7 +289,7 @@ impl Shared {
     /// are held, so an entry can't be held as live later.
     fn is_too_late(
         &self,
-        plan: &Plan<'_>,
+        plan: &CommitPlan<'_>,
         server: u64,
         clock: Option<&Row>,
     ) -> Result<bool, StoreError> {
@@ -275,32 +301,32 @@ impl Shared {
 }
 
 /// After a statement that failed by itself the connection is whole: its transaction is undone, and it can be used again.
-async fn undone(lease: Lease, fault: Fault) -> Failure {
-    if fault.is_of_statement() && lease.is_begun() {
-        leave(lease).await;
+async fn roll_back_after(lease: Lease, error: QueryError) -> AttemptFailure {
+    if error.is_statement_error() && lease.in_transaction() {
+        roll_back(lease).await;
     }
-    fault.into()
+    error.into()
 }
 
 /// Commits. From here on nothing is tried again.
-pub(super) async fn finish(mut lease: Lease) -> Result<(), Failure> {
+pub(super) async fn commit_transaction(mut lease: Lease) -> Result<(), AttemptFailure> {
     let warnings = lease.warnings();
     lease.commit();
-    let answer =
+    let result =
         timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), lease.client.batch_execute("COMMIT"))
             .await;
-    conclude(lease, warnings, answer)
+    commit_outcome(lease, warnings, result)
 }
 
 /// What the answer to a commit means.
-fn conclude(
+fn commit_outcome(
     mut lease: Lease,
     warnings: usize,
-    answer: Result<Result<(), Error>, Elapsed>,
-) -> Result<(), Failure> {
+    result: Result<Result<(), Error>, Elapsed>,
+) -> Result<(), AttemptFailure> {
     let unknown =
-        |reason: String| Failure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
-    match answer {
+        |reason: String| AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
+    match result {
         Ok(Ok(())) if lease.warnings() == warnings => {
             lease.end();
             Ok(())
@@ -309,10 +335,10 @@ fn conclude(
             "the database warned while it committed: a standby may not have the write".into(),
         )),
         // Said by the database itself: it is undone.
-        Ok(Err(error)) if is_conflict(&error) && !is_undecided(&error) => Err(conflict()),
+        Ok(Err(error)) if is_conflict(&error) && !is_outcome_unknown(&error) => Err(conflict()),
         Ok(Err(error)) => {
-            note(&mut lease, &error);
-            Err(unknown(told(&error)))
+            record_commit_error(&mut lease, &error);
+            Err(unknown(describe_error(&error)))
         }
         // The socket is closed with the lease.
         Err(_) => Err(unknown("the database did not answer a commit in time".into())),
@@ -320,14 +346,17 @@ fn conclude(
 }
 
 /// The one of the conflicts that says nothing of the outcome.
-fn is_undecided(error: &Error) -> bool {
+fn is_outcome_unknown(error: &Error) -> bool {
     error.code() == Some(&SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN)
 }
 
-fn note(lease: &mut Lease, error: &Error) {
-    lease.examine(error);
+fn record_commit_error(lease: &mut Lease, error: &Error) {
+    lease.inspect_error(error);
     if !is_broken(error) {
-        tracing::warn!(error = told(error), "the database answered a commit with an error");
+        tracing::warn!(
+            error = describe_error(error),
+            "the database answered a commit with an error"
+        );
     }
 }
 
@@ -342,8 +371,8 @@ pub(super) struct RowArrays<'a> {
 }
 
 impl<'a> RowArrays<'a> {
-    pub(super) fn of(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
-        let numbers = |of: fn(&FinalRow<'_>) -> i64| rows.iter().map(of).collect::<Vec<_>>();
+    pub(super) fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
+        let numbers = |build: fn(&FinalRow<'_>) -> i64| rows.iter().map(build).collect::<Vec<_>>();
         Self {
             keys: rows.iter().map(|row| row.key.as_str()).collect(),
             values: rows.iter().map(|row| row.value.map(|value| &value.bytes[..])).collect(),
@@ -361,7 +390,9 @@ impl<'a> RowArrays<'a> {
                 .collect(),
             media_types: rows
                 .iter()
-                .map(|row| Some(marked(row.value?.media_type.as_ref()?, row.header.revision)))
+                .map(|row| {
+                    Some(tagged_media_type(row.value?.media_type.as_ref()?, row.header.revision))
+                })
                 .collect(),
             latest_arrival,
         }
@@ -394,7 +425,7 @@ struct RecordArrays<'a> {
 }
 
 impl<'a> RecordArrays<'a> {
-    fn of(records: &[&'a FinalRecord<'a>]) -> Self {
+    fn build(records: &[&'a FinalRecord<'a>]) -> Self {
         Self {
             keys: records.iter().map(|record| record.key.as_str()).collect(),
             records: records.iter().map(|record| record.record.encode()).collect(),

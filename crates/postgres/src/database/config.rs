@@ -10,10 +10,10 @@ use kvstore_types::limits::DATABASE_CONNECTIONS_MAX_DEFAULT;
 use tokio_postgres::Config;
 
 use super::{
-    address::Address,
+    address::ConnectionString,
     limits::{DATABASE_ARRIVAL_MS_MAX, DATABASE_WRITE_MS_MAX},
     pooling::Pooling,
-    target::Target,
+    target::ConnectTarget,
 };
 
 /// What a node does about missing tables.
@@ -28,7 +28,7 @@ pub enum Migrate {
 /// Where the database is, and how it is used.
 #[derive(Debug, Clone)]
 pub struct PostgresConfig {
-    pub(super) target: Target,
+    pub(super) target: ConnectTarget,
     /// Connections that this node holds at most.
     pub connections: usize,
     /// Whether a pooler stands before the database, and how it works.
@@ -68,7 +68,7 @@ impl PostgresConfig {
     /// # Errors
     /// It does not parse, or the certificates can't be read. The error does not repeat it: it may hold a password.
     pub fn from_url(url: &str) -> Result<Self, OpenError> {
-        let address = Address::parse(url);
+        let address = ConnectionString::parse(url);
         let parsed = Config::from_str(&address.rest).map_err(|error| {
             let reason = std::error::Error::source(&error)
                 .map_or_else(|| error.to_string(), ToString::to_string);
@@ -96,11 +96,11 @@ impl PostgresConfig {
 
     /// Where the database is, for people: without role and password.
     #[must_use]
-    pub fn place(&self) -> String {
+    pub fn display_address(&self) -> String {
         use tokio_postgres::config::Host;
         let host = match self.target.config.get_hosts().first() {
             Some(Host::Tcp(name)) => name.clone(),
-            Some(Host::Unix(folder)) => folder.display().to_string(),
+            Some(Host::Unix(socket_dir)) => socket_dir.display().to_string(),
             None => self
                 .target
                 .config
@@ -125,7 +125,8 @@ impl PostgresConfig {
         }
         let ports = ports.unwrap_or_else(|| database.get_ports().to_vec());
         Ok(Self {
-            target: Target::new(database, ports, mode, roots).map_err(OpenError::Database)?,
+            target: ConnectTarget::new(database, ports, mode, roots)
+                .map_err(OpenError::Database)?,
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
             pooling: Pooling::Session,
             migrate: Migrate::Run,

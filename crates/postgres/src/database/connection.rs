@@ -18,8 +18,8 @@ use tokio_postgres::{
 };
 
 use super::{
-    limits::DATABASE_ANSWER_MS_MAX,
-    pooling::{Pooling, Purpose},
+    limits::DATABASE_RESPONSE_MS_MAX,
+    pooling::{Pooling, TransactionKind},
     statements::{Query, Statements},
 };
 
@@ -33,29 +33,29 @@ pub(super) struct Connection {
     pub(super) is_read_only: bool,
     pub(super) warnings: Arc<AtomicUsize>,
     pub(super) task: AbortHandle,
-    pub(super) made: Instant,
+    pub(super) opened_at: Instant,
     pub(super) generation: u64,
 }
 
 impl Connection {
-    pub(super) async fn start(&self, purpose: Purpose) -> Result<(), Error> {
+    pub(super) async fn begin_transaction(&self, purpose: TransactionKind) -> Result<(), Error> {
         self.client.batch_execute(self.pooling.begin(purpose)).await
     }
 
     /// Runs a statement that may wait for rows, under the limits of a transaction where the session can't hold them. For what may be
     /// done twice.
-    pub(super) async fn limited<T>(
+    pub(super) async fn with_timeouts<T>(
         &self,
         statement: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         if self.pooling == Pooling::Session {
             return statement.await;
         }
-        let (begun, answer, ended) = tokio::join!(biased; self.start(Purpose::Write), statement, self.client.batch_execute("COMMIT"));
-        begun?;
-        let answer = answer?;
-        ended?;
-        Ok(answer)
+        let (begin_result, result, commit_result) = tokio::join!(biased; self.begin_transaction(TransactionKind::Write), statement, self.client.batch_execute("COMMIT"));
+        begin_result?;
+        let result = result?;
+        commit_result?;
+        Ok(result)
     }
 
     pub(super) fn warnings(&self) -> usize {
@@ -64,10 +64,10 @@ impl Connection {
 }
 
 /// Waits for an answer for a bounded time.
-pub(super) async fn within<T>(
+pub(super) async fn with_response_timeout<T>(
     query: impl Future<Output = Result<T, Error>>,
 ) -> Result<Result<T, Error>, Elapsed> {
-    timeout(Duration::from_millis(DATABASE_ANSWER_MS_MAX), query).await
+    timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), query).await
 }
 
 type Parameters<'a> = [&'a (dyn ToSql + Sync)];
@@ -85,7 +85,7 @@ impl Connection {
     ) -> Result<Vec<Row>, Error> {
         match query {
             Query::Prepared(statement) => self.client.query(statement, parameters).await,
-            Query::Whole(sql, types) => {
+            Query::Unprepared(sql, types) => {
                 self.client.query_typed(sql, &typed(parameters, types)).await
             }
         }
@@ -98,7 +98,7 @@ impl Connection {
     ) -> Result<Row, Error> {
         match query {
             Query::Prepared(statement) => self.client.query_one(statement, parameters).await,
-            Query::Whole(sql, types) => {
+            Query::Unprepared(sql, types) => {
                 self.client.query_typed_one(sql, &typed(parameters, types)).await
             }
         }
@@ -111,7 +111,7 @@ impl Connection {
     ) -> Result<Option<Row>, Error> {
         match query {
             Query::Prepared(statement) => self.client.query_opt(statement, parameters).await,
-            Query::Whole(sql, types) => {
+            Query::Unprepared(sql, types) => {
                 self.client.query_typed_opt(sql, &typed(parameters, types)).await
             }
         }
@@ -124,7 +124,7 @@ impl Connection {
     ) -> Result<u64, Error> {
         match query {
             Query::Prepared(statement) => self.client.execute(statement, parameters).await,
-            Query::Whole(sql, types) => {
+            Query::Unprepared(sql, types) => {
                 self.client.execute_typed(sql, &typed(parameters, types)).await
             }
         }

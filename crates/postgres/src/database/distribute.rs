@@ -12,11 +12,11 @@ use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
     config::{Migrate, PostgresConfig},
-    error::{SchemaError, told},
+    error::{SchemaError, describe_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     schema,
-    table_lock::{OUTWAIT_VACUUM, begin_alone},
-    target::Reached,
+    table_lock::{OUTWAIT_VACUUM, begin_with_schema_lock},
+    target::EstablishedConnection,
 };
 
 const HAS_EXTENSION: &str = "SELECT EXISTS (SELECT 1 FROM pg_extension WHERE extname = 'citus')";
@@ -29,11 +29,11 @@ const DISTRIBUTE: &str = "SELECT create_distributed_table('kv', 'key'); SELECT t
 
 /// What became of the wish to shard the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Distributed {
+pub enum DistributeOutcome {
     /// It is sharded now.
-    Now,
+    Sharded,
     /// It was before.
-    Before,
+    AlreadySharded,
 }
 
 /// Whether the table is sharded over several machines, which give reads no common snapshot.
@@ -51,20 +51,22 @@ pub(super) async fn by_shard(client: &Client, keys: &[&str]) -> Result<Vec<Vec<S
 }
 
 /// Connects, makes sure that the tables are those of this version, and shards the table of entries by its key.
-pub(crate) async fn distribute(config: PostgresConfig) -> Result<(usize, Distributed), OpenError> {
-    let Reached { client, driver, .. } =
+pub(crate) async fn distribute(
+    config: PostgresConfig,
+) -> Result<(usize, DistributeOutcome), OpenError> {
+    let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
-    let driven = tokio::spawn(driver);
-    let done = try_distribute(&client).await;
-    driven.abort();
-    done
+    let driver_task = tokio::spawn(driver);
+    let outcome = try_distribute(&client).await;
+    driver_task.abort();
+    outcome
 }
 
-async fn try_distribute(client: &Client) -> Result<(usize, Distributed), OpenError> {
+async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), OpenError> {
     let failed = |error: Error| {
-        OpenError::Database(format!("the table can't be distributed: {}", told(&error)))
+        OpenError::Database(format!("the table can't be distributed: {}", describe_error(&error)))
     };
-    let refused = |error: SchemaError| OpenError::Database(error.to_string());
+    let schema_failed = |error: SchemaError| OpenError::Database(error.to_string());
     let has_extension: bool = client
         .query_typed_one(HAS_EXTENSION, &[])
         .await
@@ -76,15 +78,15 @@ async fn try_distribute(client: &Client) -> Result<(usize, Distributed), OpenErr
         ));
     }
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
-    let ran = schema::ensure(client, Migrate::Run, wait).await.map_err(refused)?;
-    begin_alone(client, Instant::now() + wait).await.map_err(refused)?;
+    let migrations_run = schema::ensure(client, Migrate::Run, wait).await.map_err(schema_failed)?;
+    begin_with_schema_lock(client, Instant::now() + wait).await.map_err(schema_failed)?;
     // What fails is undone with the connection, and the lock is gone too.
-    let done = if is_distributed(client).await.map_err(failed)? {
-        Distributed::Before
+    let outcome = if is_distributed(client).await.map_err(failed)? {
+        DistributeOutcome::AlreadySharded
     } else {
         client.batch_execute(&format!("{OUTWAIT_VACUUM}; {DISTRIBUTE}")).await.map_err(failed)?;
-        Distributed::Now
+        DistributeOutcome::Sharded
     };
     client.batch_execute("COMMIT").await.map_err(failed)?;
-    Ok((ran, done))
+    Ok((migrations_run, outcome))
 }

@@ -6,51 +6,51 @@ use deadpool::managed::{PoolError, TimeoutType};
 use kvstore_storage::{Reason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
-use super::tls::refusal;
+use super::tls::describe_tls_failure;
 
 /// The tables are not what this version works on.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum SchemaError {
     #[error(
-        "the database has schema {found}; this version of kvstore knows up to {known}: use a newer kvstore"
+        "the database has schema {found}; this version of kvstore knows up to {supported}: use a newer kvstore"
     )]
-    Newer { found: i32, known: i32 },
+    Newer { found: i32, supported: i32 },
     #[error(
-        "the database has schema {found}, and this version of kvstore needs {known}: run kvstore migrate"
+        "the database has schema {found}, and this version of kvstore needs {supported}: run kvstore migrate"
     )]
-    Older { found: i32, known: i32 },
+    Older { found: i32, supported: i32 },
     #[error(
         "the schema of the database can't be changed: {0}; let a role that may create tables run kvstore migrate"
     )]
-    Refused(String),
+    PermissionDenied(String),
     #[error("the schema of the database can't be changed: {0}")]
     Failed(String),
     /// Others use the tables: worth another attempt.
     #[error(
         "the tables can't be changed while another session uses them for long, as pg_dump does: {0}"
     )]
-    Held(String),
+    Locked(String),
     /// The connection broke; worth another attempt.
     #[error("{0}")]
-    Broken(String),
+    ConnectionLost(String),
 }
 
 /// Why the tables are not what they are to be.
 pub(super) fn schema_error(error: &Error) -> SchemaError {
     match error.code() {
         Some(code) if *code == SqlState::INSUFFICIENT_PRIVILEGE => {
-            SchemaError::Refused(told(error))
+            SchemaError::PermissionDenied(describe_error(error))
         }
-        _ if is_conflict(error) => SchemaError::Held(told(error)),
-        Some(code) if !code.code().starts_with("57") => SchemaError::Failed(told(error)),
-        _ => SchemaError::Broken(told(error)),
+        _ if is_conflict(error) => SchemaError::Locked(describe_error(error)),
+        Some(code) if !code.code().starts_with("57") => SchemaError::Failed(describe_error(error)),
+        _ => SchemaError::ConnectionLost(describe_error(error)),
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
     /// The database can't be reached, or refused.
-    #[error("{}", told(.0))]
+    #[error("{}", describe_error(.0))]
     Database(#[from] Error),
     /// A host does not answer, or is a standby. It may be another moment.
     #[error("{0}")]
@@ -62,20 +62,20 @@ pub(super) enum ConnectError {
 
 impl ConnectError {
     /// Whether a server said it, or showed a certificate that is refused.
-    pub(super) fn is_said(&self) -> bool {
-        matches!(self, Self::Database(error) if error.code().is_some() || refusal(error).is_some())
+    pub(super) fn is_from_server(&self) -> bool {
+        matches!(self, Self::Database(error) if error.code().is_some() || describe_tls_failure(error).is_some())
     }
 
     /// Whether the database has as many connections as it takes, from all or from this role.
-    pub(super) fn is_of_number(&self) -> bool {
+    pub(super) fn is_too_many_connections(&self) -> bool {
         matches!(self, Self::Database(error) if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS))
     }
 }
 
 /// An error with its cause: by itself it often says no more than "db error".
-pub(super) fn told(error: &Error) -> String {
+pub(super) fn describe_error(error: &Error) -> String {
     if let Some(db) = error.as_db_error() {
-        if is_of_pooler(db.code()) {
+        if is_pooler_symptom(db.code()) {
             return format!(
                 "{}: a pooler in transaction mode stands before it; say --database-pooling transaction",
                 db.message()
@@ -83,8 +83,8 @@ pub(super) fn told(error: &Error) -> String {
         }
         return format!("{} ({})", db.message(), db.code().code());
     }
-    if let Some(refusal) = refusal(error) {
-        return refusal;
+    if let Some(certificate_error) = describe_tls_failure(error) {
+        return certificate_error;
     }
     match error.source() {
         Some(cause) => format!("{error}: {cause}"),
@@ -93,13 +93,13 @@ pub(super) fn told(error: &Error) -> String {
 }
 
 /// Whether prepared statements are not where they were left.
-fn is_of_pooler(code: &SqlState) -> bool {
+fn is_pooler_symptom(code: &SqlState) -> bool {
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT].contains(code)
 }
 
 pub(super) fn is_broken(error: &Error) -> bool {
     match error.code() {
-        Some(code) => is_from_ending_server(code),
+        Some(code) => is_session_terminated(code),
         // Neither the server nor the codec said it: the socket did.
         None => {
             error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>())
@@ -107,7 +107,7 @@ pub(super) fn is_broken(error: &Error) -> bool {
     }
 }
 
-fn is_from_ending_server(code: &SqlState) -> bool {
+fn is_session_terminated(code: &SqlState) -> bool {
     [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW, SqlState::IDLE_SESSION_TIMEOUT].contains(code)
         || code.code().starts_with("08")
         // The last is `transaction_timeout`, of PostgreSQL 17.
@@ -115,7 +115,7 @@ fn is_from_ending_server(code: &SqlState) -> bool {
 }
 
 /// Whether all connections lead to a server that no longer takes writes, or is about to end.
-pub(super) fn empties_pool(error: &Error) -> bool {
+pub(super) fn invalidates_pool(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code)
     })
@@ -136,7 +136,7 @@ pub(super) fn is_conflict(error: &Error) -> bool {
 /// The error of a statement that certainly changed nothing that lasts.
 pub(super) fn not_applied(error: &Error) -> StoreError {
     let Some(code) = error.code() else {
-        return Reason::DatabaseUnavailable.caused_by(told(error));
+        return Reason::DatabaseUnavailable.caused_by(describe_error(error));
     };
     let unavailable = [
         SqlState::QUERY_CANCELED,
@@ -150,14 +150,14 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         Reason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
         Reason::Contention.into()
-    } else if is_from_ending_server(code) || is_of_pooler(code) || unavailable.contains(code) {
-        Reason::DatabaseUnavailable.caused_by(told(error))
+    } else if is_session_terminated(code) || is_pooler_symptom(code) || unavailable.contains(code) {
+        Reason::DatabaseUnavailable.caused_by(describe_error(error))
     } else {
-        StoreError::Read(told(error))
+        StoreError::Read(describe_error(error))
     }
 }
 
-pub(super) fn no_connection(error: PoolError<ConnectError>) -> StoreError {
+pub(super) fn pool_error(error: PoolError<ConnectError>) -> StoreError {
     match error {
         PoolError::Timeout(TimeoutType::Wait) => Reason::DatabaseBusy.into(),
         PoolError::Timeout(_) => {
@@ -172,19 +172,19 @@ pub(super) fn no_connection(error: PoolError<ConnectError>) -> StoreError {
 }
 
 /// Why statements came to nothing, before any commit was sent.
-pub(super) enum Fault {
+pub(super) enum QueryError {
     Database(Error),
     Store(StoreError),
 }
 
-impl From<StoreError> for Fault {
+impl From<StoreError> for QueryError {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
 }
 
-impl Fault {
-    pub(super) fn told(self) -> StoreError {
+impl QueryError {
+    pub(super) fn into_store_error(self) -> StoreError {
         match self {
             Self::Database(error) => not_applied(&error),
             Self::Store(error) => error,
@@ -193,9 +193,11 @@ impl Fault {
 
     /// Whether the same read may succeed at once: on another connection, or where it conflicted though it is alone, as it can where
     /// transactions are serializable by default.
-    pub(super) fn is_worth_repeating(&self) -> bool {
-        let is_serial = |error: &Error| error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
-        self.is_broken_connection() || matches!(self, Self::Database(error) if is_serial(error))
+    pub(super) fn is_retryable_read(&self) -> bool {
+        let is_serialization_failure =
+            |error: &Error| error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
+        self.is_broken_connection()
+            || matches!(self, Self::Database(error) if is_serialization_failure(error))
     }
 
     pub(super) fn is_broken_connection(&self) -> bool {
@@ -203,8 +205,8 @@ impl Fault {
     }
 
     /// Whether a statement failed, and nothing else: its connection is whole.
-    pub(super) fn is_of_statement(&self) -> bool {
-        matches!(self, Self::Database(error) if error.code().is_some() && !is_broken(error) && !empties_pool(error))
+    pub(super) fn is_statement_error(&self) -> bool {
+        matches!(self, Self::Database(error) if error.code().is_some() && !is_broken(error) && !invalidates_pool(error))
     }
 
     pub(super) fn is_conflict(&self) -> bool {
@@ -213,31 +215,31 @@ impl Fault {
 }
 
 /// Why an attempt came to nothing. `error` is what to say if it was the last.
-pub(super) enum Failure {
+pub(super) enum AttemptFailure {
     /// Not applied: others changed what it rests on, or the connection broke before the commit was sent. Worth another attempt.
-    Again(StoreError),
+    Retryable(StoreError),
     /// Not applied: the database refuses it. The other members may be fine.
-    Refused(StoreError),
+    Rejected(StoreError),
     /// Nothing more can be done: not applied, or unknown.
     Final(StoreError),
 }
 
 /// Before a commit was sent, a connection that broke has changed nothing.
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        let is_worth_another = fault.is_broken_connection() || fault.is_conflict();
-        match fault {
-            Fault::Store(error) => Self::Final(error),
-            fault if is_worth_another => Self::Again(fault.told()),
-            fault => match fault.told() {
-                error @ StoreError::Refused(_) => Self::Final(error),
-                error => Self::Refused(error),
+impl From<QueryError> for AttemptFailure {
+    fn from(query_error: QueryError) -> Self {
+        let is_retryable = query_error.is_broken_connection() || query_error.is_conflict();
+        match query_error {
+            QueryError::Store(error) => Self::Final(error),
+            query_error if is_retryable => Self::Retryable(query_error.into_store_error()),
+            query_error => match query_error.into_store_error() {
+                error @ StoreError::Rejected(_) => Self::Final(error),
+                error => Self::Rejected(error),
             },
         }
     }
 }
 
 /// Others wrote what it rests on.
-pub(super) fn conflict() -> Failure {
-    Failure::Again(Reason::Contention.into())
+pub(super) fn conflict() -> AttemptFailure {
+    AttemptFailure::Retryable(Reason::Contention.into())
 }

@@ -9,8 +9,8 @@ use tokio_postgres::{Client, Error};
 use super::{
     config::PostgresConfig,
     error::{ConnectError, SchemaError},
-    schema::{found, known},
-    target::Reached,
+    schema::{current_version, supported_version},
+    target::EstablishedConnection,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct DatabaseFacts {
     pub server_number: i64,
     pub role: String,
     /// How long a question took.
-    pub took: Duration,
+    pub round_trip: Duration,
     /// The server's clock in microseconds since 1970.
     pub now_micros: i64,
     /// How long ago that was read, at most.
@@ -48,10 +48,10 @@ pub struct DatabaseFacts {
     /// Whether the role may make tables.
     pub may_create: bool,
     /// Rights on the tables that the role lacks, such as `INSERT on kv`.
-    pub missing: Vec<String>,
+    pub missing_privileges: Vec<String>,
     /// The schema that the database has, 0 for none, or why it can't be told.
     pub schema: Result<i32, String>,
-    pub schema_known: i32,
+    pub schema_supported: i32,
 }
 
 /// Connects and asks.
@@ -60,26 +60,26 @@ pub struct DatabaseFacts {
 /// It can't be reached, refuses, or is no PostgreSQL.
 pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, OpenError> {
     let limit = config.target.connect_max();
-    let asked = timeout(limit, async {
-        let Reached { client, driver, .. } = config.target.connect().await?;
-        let driven = tokio::spawn(driver);
-        let facts = ask(&client).await;
-        driven.abort();
+    let query = timeout(limit, async {
+        let EstablishedConnection { client, driver, .. } = config.target.connect().await?;
+        let driver_task = tokio::spawn(driver);
+        let facts = collect_facts(&client).await;
+        driver_task.abort();
         Ok::<_, ConnectError>(facts?)
     });
-    let answer = asked.await.map_err(|_| {
+    let result = query.await.map_err(|_| {
         OpenError::Database(format!("it does not answer within {} s", limit.as_secs()))
     })?;
-    answer.map_err(|error| OpenError::Database(error.to_string()))
+    result.map_err(|error| OpenError::Database(error.to_string()))
 }
 
-async fn ask(client: &Client) -> Result<DatabaseFacts, Error> {
+async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
     // The first question on a connection takes longer, and the difference between the clocks is to be known well.
     client.query_typed("SELECT 1", &[]).await?;
     let start = Instant::now();
     let row = client.query_typed_one(include_str!("sql/examine.sql"), &[]).await?;
     let received = Instant::now();
-    let schema = found(client).await.map_err(|error: SchemaError| error.to_string());
+    let schema = current_version(client).await.map_err(|error: SchemaError| error.to_string());
     // Without tables or rights it can't be told, which other facts say.
     let behind = client.query_typed_one(include_str!("sql/examine_revisions.sql"), &[]).await;
     let behind = behind
@@ -90,7 +90,7 @@ async fn ask(client: &Client) -> Result<DatabaseFacts, Error> {
         server_version: row.try_get("server_version")?,
         server_number: row.try_get("server_number")?,
         role: row.try_get("role")?,
-        took: received - start,
+        round_trip: received - start,
         now_micros: row.try_get("now")?,
         age: start.elapsed(),
         connections_max: row.try_get("connections_max")?,
@@ -105,8 +105,8 @@ async fn ask(client: &Client) -> Result<DatabaseFacts, Error> {
         fsync: row.try_get("fsync")?,
         full_page_writes: row.try_get("full_page_writes")?,
         may_create: row.try_get("may_create")?,
-        missing: row.try_get("missing")?,
+        missing_privileges: row.try_get("missing")?,
         schema,
-        schema_known: known(),
+        schema_supported: supported_version(),
     })
 }

@@ -43,8 +43,8 @@
 //! Pooling is `deadpool` itself rather than its wrapper for PostgreSQL: a connection here has its statements prepared, and a task of
 //! ours that counts the server's warnings.
 
-mod access;
 mod address;
+mod availability;
 mod cancel;
 mod capacity;
 mod clock_watch;
@@ -82,7 +82,7 @@ mod write_queue;
 
 pub use self::{
     config::{DatabaseParts, Migrate, PostgresConfig},
-    distribute::Distributed,
+    distribute::DistributeOutcome,
     examine::DatabaseFacts,
     pooling::{Pooling, PoolingError},
 };

@@ -2,36 +2,39 @@
 
 use std::collections::HashMap;
 
-use kvstore_storage::{EngineError, ValueShare, hold_for_patch};
+use kvstore_storage::{EngineError, ValueReservation, reserve_for_patch};
 use kvstore_types::{Entry, Key, Value, WriteBatch};
 
 use super::{
-    connection::within,
-    error::{Failure, conflict},
+    connection::with_response_timeout,
+    error::{AttemptFailure, conflict},
     pool::Lease,
-    rows::{self, Stored, bigint},
-    shared::Shared,
+    rows::{self, StoredRow, bigint},
+    shared::PostgresState,
 };
 
-impl Shared {
+impl PostgresState {
     /// Reads them, each at the revision that its header told. Their memory is reserved before that.
     pub(super) async fn patched_values(
         &self,
         lease: &mut Lease,
         batches: &[&WriteBatch],
-        stored: &HashMap<Key, Stored>,
-    ) -> Result<HashMap<Key, Value>, Failure> {
-        let no_room = |error: EngineError| Failure::Refused(error.into());
+        stored: &HashMap<Key, StoredRow>,
+    ) -> Result<HashMap<Key, Value>, AttemptFailure> {
+        let out_of_memory = |error: EngineError| AttemptFailure::Rejected(error.into());
         let mut entries = HashMap::new();
         for (key, _) in batches.iter().flat_map(|batch| batch.patches()) {
-            if let Some(header) = stored.get(key).and_then(Stored::entry)
+            if let Some(header) = stored.get(key).and_then(StoredRow::entry)
                 && !entries.contains_key(key)
             {
-                let share =
-                    ValueShare::take(&self.budget, key, header.value_len).map_err(no_room)?;
+                let reservation = ValueReservation::reserve(&self.budget, key, header.value_len)
+                    .map_err(out_of_memory)?;
                 entries.insert(
                     key,
-                    (Entry { key: key.clone(), header, media_type: None, value: None }, share),
+                    (
+                        Entry { key: key.clone(), header, media_type: None, value: None },
+                        reservation,
+                    ),
                 );
             }
         }
@@ -41,21 +44,24 @@ impl Shared {
         let names: Vec<_> = entries.keys().map(|key| key.as_str()).collect();
         let revisions: Vec<_> =
             entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
-        let answer =
-            within(lease.query(&lease.statements.page_values_at, &[&names, &revisions])).await;
-        let rows = lease.settle(answer)?;
+        let result = with_response_timeout(
+            lease.query(&lease.statements.page_values_at, &[&names, &revisions]),
+        )
+        .await;
+        let rows = lease.check_result(result)?;
         let mut values = HashMap::with_capacity(rows.len());
         for row in &rows {
             // An expired entry may have been removed since its header was read: its value goes, and its revision stays.
-            if rows::column::<Option<&[u8]>>(row, 1).map_err(Failure::Final)?.is_none() {
+            if rows::column::<Option<&[u8]>>(row, 1).map_err(AttemptFailure::Final)?.is_none() {
                 continue;
             }
-            let Some((mut entry, share)) = entries.remove(&rows::key(row).map_err(Failure::Final)?)
+            let Some((mut entry, reservation)) =
+                entries.remove(&rows::key(row).map_err(AttemptFailure::Final)?)
             else {
                 continue;
             };
-            rows::add_value(&mut entry, row).map_err(Failure::Final)?;
-            let bytes = share.hold(entry.value.unwrap_or_default());
+            rows::add_value(&mut entry, row).map_err(AttemptFailure::Final)?;
+            let bytes = reservation.attach(entry.value.unwrap_or_default());
             values.insert(entry.key, Value::from_stored(bytes, entry.media_type));
         }
         if !entries.is_empty() {
@@ -66,7 +72,7 @@ impl Shared {
             if let Some(value) = values.remove(key) {
                 values.insert(
                     key.clone(),
-                    hold_for_patch(&self.budget, patch, value).map_err(no_room)?,
+                    reserve_for_patch(&self.budget, patch, value).map_err(out_of_memory)?,
                 );
             }
         }

@@ -1,12 +1,16 @@
-//! `Plan`: what a group of batches does, evaluated against a snapshot, before anything is written.
+//! `CommitPlan`: what a group of batches does, evaluated against a snapshot, before anything is
+//! written.
 //!
-//! Whatever an outcome rests on must still hold when the group is committed, or must have held at the snapshot alone:
-//! - An applied batch rests on all its keys: those that it changes, those that it found absent, and those that it only checks. All are
-//!   written, the absent ones as tombstones and those that were checked as they are, each on condition that its revision is the one read.
-//!   So of two batches that check each other's keys one is too late.
-//! - A batch that changes nothing rests on the snapshot, as if it had come right then. Where it also rests on what the group changes,
-//!   there is no such moment: it is left for the next group.
-//! - A key that has just expired is absent only if no writer still holds it as live, so what rests on that is written too.
+//! Whatever an outcome rests on must still hold when the group is committed, or must have held at
+//! the snapshot alone:
+//! - An applied batch rests on all its keys: those that it changes, those that it found absent, and
+//!   those that it only checks. All are written, the absent ones as tombstones and those that were
+//!   checked as they are, each on condition that its revision is the one read. So of two batches
+//!   that check each other's keys one is too late.
+//! - A batch that changes nothing rests on the snapshot, as if it had come right then. Where it
+//!   also rests on what the group changes, there is no such moment: it is left for the next group.
+//! - A key that has just expired is absent only if no writer still holds it as live, so what rests
+//!   on that is written too.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,15 +21,15 @@ use kvstore_types::{
 
 use super::{
     limits::TOMBSTONE_SECONDS,
-    rows::Stored,
-    time::Now,
-    visibility::{Seen, seen},
+    rows::StoredRow,
+    time::ClockReading,
+    visibility::{Visibility, visibility_of},
 };
 
 /// What a group is evaluated against.
 pub(super) struct Snapshot {
-    pub(super) now: Now,
-    pub(super) rows: HashMap<Key, Stored>,
+    pub(super) now: ClockReading,
+    pub(super) rows: HashMap<Key, StoredRow>,
     /// The values of those rows that the group patches.
     pub(super) values: HashMap<Key, Value>,
     pub(super) records: HashMap<String, IdempotencyRecord>,
@@ -56,7 +60,7 @@ pub(super) struct FinalRecord<'a> {
 
 /// A key as the group has left it so far.
 struct KeyState {
-    stored: Option<Stored>,
+    stored: Option<StoredRow>,
     current: Option<Header>,
     /// What the group has put there.
     value: Option<Value>,
@@ -68,7 +72,7 @@ struct KeyState {
 }
 
 impl KeyState {
-    fn of(stored: Option<Stored>) -> Self {
+    fn new(stored: Option<StoredRow>) -> Self {
         let header = stored.map(|stored| stored.header);
         Self {
             stored,
@@ -83,12 +87,12 @@ impl KeyState {
 }
 
 /// A value that was not read.
-struct Missing;
+struct ValueNotLoaded;
 
-pub(super) struct Plan<'a> {
+pub(super) struct CommitPlan<'a> {
     states: BTreeMap<&'a Key, KeyState>,
     records: HashMap<&'a IdempotencyKey, FinalRecord<'a>>,
-    now: Now,
+    now: ClockReading,
     /// An outcome for each member; `None` for one that is left for the next group.
     pub(super) outcomes: Vec<Option<Outcome>>,
     /// The first expiry of what was taken for live: it must not have come when the group is committed.
@@ -97,7 +101,7 @@ pub(super) struct Plan<'a> {
     pub(super) applied: Option<Revision>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> CommitPlan<'a> {
     pub(super) fn new(batches: impl Iterator<Item = &'a WriteBatch>, snapshot: &Snapshot) -> Self {
         let mut plan = Self {
             states: BTreeMap::new(),
@@ -126,7 +130,7 @@ impl<'a> Plan<'a> {
             let state = self
                 .states
                 .entry(&item.key)
-                .or_insert_with(|| KeyState::of(snapshot.rows.get(&item.key).copied()));
+                .or_insert_with(|| KeyState::new(snapshot.rows.get(&item.key).copied()));
             stamp = next_stamp(state.stamp, stamp);
             current.push(state.current);
         }
@@ -138,12 +142,14 @@ impl<'a> Plan<'a> {
             // Where the clock was set back, one key's last stamp may be ahead of it. That ends no life of another.
             header.expires_at = None;
         }
-        let request = batch.idempotency().map(|(key, _)| key);
-        let found = request.and_then(|key| snapshot.records.get(key.as_str()));
-        let record = request.and_then(|key| self.records.get(key).map(|own| &own.record)).or(found);
+        let idempotency_key = batch.idempotency().map(|(key, _)| key);
+        let stored_record = idempotency_key.and_then(|key| snapshot.records.get(key.as_str()));
+        let record = idempotency_key
+            .and_then(|key| self.records.get(key).map(|own| &own.record))
+            .or(stored_record);
         let value = |key: &Key| {
             let changed = self.states.get(key).and_then(|state| state.value.as_ref());
-            changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(Missing)
+            changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(ValueNotLoaded)
         };
         // A snapshot has all values that its group patches; without one the batch would have to be read anew.
         let Evaluation { mut outcome, changes, record } =
@@ -157,7 +163,7 @@ impl<'a> Plan<'a> {
                         .and_then(|item| self.states.get(&item.key)?.current);
                 }
             }
-            return self.rests(batch, &outcome, stamp).then_some(outcome);
+            return self.track_dependencies(batch, &outcome, stamp).then_some(outcome);
         }
         for change in changes {
             let Some(state) = self.states.get_mut(&change.item.key) else { continue };
@@ -167,8 +173,8 @@ impl<'a> Plan<'a> {
         for item in batch.items() {
             self.write_key(&item.key, revision, stamp);
         }
-        if let (Some(key), Some(record)) = (request, record) {
-            let prior = found.map_or(Timestamp::ZERO, |found| found.stamp);
+        if let (Some(key), Some(record)) = (idempotency_key, record) {
+            let prior = stored_record.map_or(Timestamp::ZERO, |stored_record| stored_record.stamp);
             self.records.insert(key, FinalRecord { key, record, prior });
         }
         self.applied = self.applied.max(Some(revision));
@@ -176,7 +182,12 @@ impl<'a> Plan<'a> {
     }
 
     /// What a batch that changed nothing rests on. `false` where no moment has all of it.
-    fn rests(&mut self, batch: &'a WriteBatch, outcome: &Outcome, stamp: Timestamp) -> bool {
+    fn track_dependencies(
+        &mut self,
+        batch: &'a WriteBatch,
+        outcome: &Outcome,
+        stamp: Timestamp,
+    ) -> bool {
         if !matches!(outcome, Outcome::ConditionFailed(_) | Outcome::Unfit(_) | Outcome::Unchanged)
         {
             // A repeat rests on its record alone.
@@ -192,7 +203,9 @@ impl<'a> Plan<'a> {
                 .get(&item.key)
                 .filter(|state| !state.is_changed)
                 .and_then(|state| state.stored);
-            if stored.is_some_and(|stored| matches!(seen(&stored, self.now), Seen::JustExpired)) {
+            if stored.is_some_and(|stored| {
+                matches!(visibility_of(&stored, self.now), Visibility::JustExpired)
+            }) {
                 self.write_key(&item.key, Revision(0), stamp);
             }
         }
@@ -202,7 +215,7 @@ impl<'a> Plan<'a> {
     /// Marks a key to be written, as what it is now.
     fn write_key(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
         let Some(state) = self.states.get_mut(key) else { return };
-        if let Some(Stored { header, is_tombstone: false }) = &state.stored
+        if let Some(StoredRow { header, is_tombstone: false }) = &state.stored
             && let Some(at) = header.expires_at
             && self.now.at < at
         {

@@ -20,37 +20,38 @@ use tokio::time::error::Elapsed;
 use tokio_postgres::{AsyncMessage, Client, Error, error::Severity, types::Type};
 
 use super::{
-    access::Access,
-    cancel::{GiveUp, end_now},
-    capacity::{Capacity, Turn},
+    availability::Availability,
+    cancel::{CancelOnDrop, cancel_and_close},
+    capacity::{ConnectionLimiter, DatabasePermit},
     config::{Migrate, PostgresConfig},
-    connection::{Connection, within},
+    connection::{Connection, with_response_timeout},
     distribute::is_distributed,
     error::{
-        ConnectError, Fault, empties_pool, is_broken, is_conflict, is_read_only, no_connection,
+        ConnectError, QueryError, invalidates_pool, is_broken, is_conflict, is_read_only,
+        pool_error,
     },
     limits::{
         DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_MS_MAX, DATABASE_LOCK_MS_MAX,
-        DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_LOOK_MS, DATABASE_START_WAIT_MS_MAX,
+        DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_START_WAIT_MS_MAX,
         DATABASE_STATEMENT_MS_MAX, DATABASE_UNUSED_SECONDS_MAX,
     },
     pooling::Pooling,
     schema,
     statements::Statements,
-    target::{Driver, Reached, Target},
-    time::StoreTime,
+    target::{ConnectTarget, Driver, EstablishedConnection},
+    time::DatabaseClock,
 };
 
 /// Makes connections and says which can be used again.
-pub(super) struct Manager {
-    target: Target,
+pub(super) struct ConnectionManager {
+    target: ConnectTarget,
     pooling: Pooling,
     /// Statements that any connection can use.
-    shared: Mutex<Option<Arc<Statements>>>,
+    shared_statements: Mutex<Option<Arc<Statements>>>,
     migrate: Migrate,
-    time: Arc<StoreTime>,
+    time: Arc<DatabaseClock>,
     is_migrated: AtomicBool,
-    access: Access,
+    availability: Availability,
     is_distributed: AtomicBool,
     /// Raised where every connection made so far leads to the wrong server.
     generation: AtomicU64,
@@ -58,20 +59,22 @@ pub(super) struct Manager {
     servers: Mutex<Vec<i64>>,
 }
 
-impl Manager {
+impl ConnectionManager {
     async fn connect(&self) -> Result<Connection, ConnectError> {
         let generation = self.generation.load(Ordering::Acquire);
-        let Reached { client, driver, is_read_only } = self.target.connect().await?;
+        let EstablishedConnection { client, driver, is_read_only } = self.target.connect().await?;
         let warnings = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn(drive(driver, Arc::clone(&warnings))).abort_handle();
-        let mut given_up =
-            GiveUp { session: Some((client.cancel_token(), task.clone())), target: &self.target };
+        let mut cancel_guard = CancelOnDrop {
+            session: Some((client.cancel_token(), task.clone())),
+            target: &self.target,
+        };
         let prepared = self.prepare(&client).await;
-        given_up.session = None;
-        let Prepared { server, is_distributed, statements } = prepared?;
-        let generation = self.leave_servers_before(server).unwrap_or(generation);
-        self.access.takes_writes(!is_read_only);
-        let (pooling, made) = (self.pooling, Instant::now());
+        cancel_guard.session = None;
+        let PreparedSession { server, is_distributed, statements } = prepared?;
+        let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
+        self.availability.accepts_writes(!is_read_only);
+        let (pooling, opened_at) = (self.pooling, Instant::now());
         Ok(Connection {
             client,
             statements,
@@ -80,13 +83,13 @@ impl Manager {
             is_read_only,
             warnings,
             task,
-            made,
+            opened_at,
             generation,
         })
     }
 
     /// Makes the tables where they are missing, and the session what it is to be.
-    async fn prepare(&self, client: &Client) -> Result<Prepared, ConnectError> {
+    async fn prepare(&self, client: &Client) -> Result<PreparedSession, ConnectError> {
         if !self.is_migrated.load(Ordering::Acquire) {
             let ran = schema::ensure(
                 client,
@@ -106,23 +109,23 @@ impl Manager {
                 "the table is distributed: reads of several keys see no common snapshot"
             );
         }
-        Ok(Prepared { server, is_distributed, statements: self.statements(client).await? })
+        Ok(PreparedSession { server, is_distributed, statements: self.statements(client).await? })
     }
 
     async fn statements(&self, client: &Client) -> Result<Arc<Statements>, Error> {
         if self.pooling == Pooling::Session {
             return Statements::prepare(client).await.map(Arc::new);
         }
-        if let Some(shared) = &*self.shared.lock() {
-            return Ok(Arc::clone(shared));
+        if let Some(shared_statements) = &*self.shared_statements.lock() {
+            return Ok(Arc::clone(shared_statements));
         }
-        let asked = Statements::ask(client).await?;
-        Ok(Arc::clone(self.shared.lock().get_or_insert(asked)))
+        let described = Statements::describe(client).await?;
+        Ok(Arc::clone(self.shared_statements.lock().get_or_insert(described)))
     }
 
     /// A server that no connection led to before is the new primary, or the same one after a restart. The one before may still answer, if
     /// nobody shut it off: connections to it are given up. Where several servers take writes, each of them is new once.
-    fn leave_servers_before(&self, server: i64) -> Option<u64> {
+    fn invalidate_if_new_server(&self, server: i64) -> Option<u64> {
         let mut servers = self.servers.lock();
         if servers.contains(&server) {
             return None;
@@ -150,7 +153,7 @@ impl Manager {
                 client.query_typed_one(include_str!("sql/begin_pooled.sql"), &[]).await?
             }
         };
-        self.time.reach(row.try_get("store_time")?);
+        self.time.observe_saved(row.try_get("store_time")?);
         if row.try_get::<_, &str>("fsync")? == "off" {
             report_fsync_off();
         }
@@ -158,13 +161,13 @@ impl Manager {
     }
 
     /// Gives up all connections made so far, each once it is not used any more.
-    fn leave_all(&self) {
+    fn invalidate_all(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 }
 
 /// What a session was found to be, and its statements.
-struct Prepared {
+struct PreparedSession {
     /// The run of the server.
     server: i64,
     is_distributed: bool,
@@ -191,22 +194,22 @@ async fn drive(mut connection: Driver, warnings: Arc<AtomicUsize>) {
     }
 }
 
-impl managed::Manager for Manager {
+impl managed::Manager for ConnectionManager {
     type Type = Connection;
     type Error = ConnectError;
 
     async fn create(&self) -> Result<Connection, ConnectError> {
         // Boxed, or the future of every query would have room for three of it.
-        let made = Box::pin(self.connect()).await;
-        match &made {
-            Ok(_) => self.access.answered(),
+        let result = Box::pin(self.connect()).await;
+        match &result {
+            Ok(_) => self.availability.record_response(),
             // The tables are held, and the database answers.
             Err(ConnectError::Database(error)) if is_conflict(error) => {}
             // Others may be open.
-            Err(error) if error.is_of_number() => {}
-            Err(error) => self.access.failed(error),
+            Err(error) if error.is_too_many_connections() => {}
+            Err(error) => self.availability.record_connect_failure(error),
         }
-        made
+        result
     }
 
     async fn recycle(
@@ -215,7 +218,7 @@ impl managed::Manager for Manager {
         _: &Metrics,
     ) -> RecycleResult<ConnectError> {
         let is_old =
-            connection.made.elapsed() > Duration::from_secs(DATABASE_CONNECTION_SECONDS_MAX);
+            connection.opened_at.elapsed() > Duration::from_secs(DATABASE_CONNECTION_SECONDS_MAX);
         if connection.client.is_closed()
             || is_old
             || connection.generation != self.generation.load(Ordering::Acquire)
@@ -228,21 +231,21 @@ impl managed::Manager for Manager {
 
 #[derive(Clone)]
 pub(super) struct Pool {
-    connections: managed::Pool<Manager>,
-    capacity: Capacity,
+    connections: managed::Pool<ConnectionManager>,
+    limiter: ConnectionLimiter,
 }
 
 impl Pool {
-    pub(super) fn new(config: PostgresConfig, time: Arc<StoreTime>) -> Result<Self, String> {
+    pub(super) fn new(config: PostgresConfig, time: Arc<DatabaseClock>) -> Result<Self, String> {
         let connect = config.target.connect_max();
-        let manager = Manager {
+        let manager = ConnectionManager {
             target: config.target,
             pooling: config.pooling,
-            shared: Mutex::new(None),
+            shared_statements: Mutex::new(None),
             migrate: config.migrate,
             time,
             is_migrated: AtomicBool::new(false),
-            access: Access::default(),
+            availability: Availability::default(),
             is_distributed: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             servers: Mutex::default(),
@@ -257,20 +260,20 @@ impl Pool {
             .recycle_timeout(Some(connect))
             .build();
         let connections = built.map_err(|error| error.to_string())?;
-        Ok(Self { connections, capacity: Capacity::new(config.connections) })
+        Ok(Self { connections, limiter: ConnectionLimiter::new(config.connections) })
     }
 
     pub(super) async fn get(&self) -> Result<Lease, StoreError> {
-        self.try_get().await.map_err(no_connection)
+        self.try_get().await.map_err(pool_error)
     }
 
     /// The same, with the reason as it is. Where the database takes no more connections, it waits for one of those that are open.
     pub(super) async fn try_get(&self) -> Result<Lease, managed::PoolError<ConnectError>> {
         let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
         loop {
-            let turn = self
-                .capacity
-                .turn(until)
+            let permit = self
+                .limiter
+                .acquire(until)
                 .await
                 .ok_or(managed::PoolError::Timeout(managed::TimeoutType::Wait))?;
             match self.connections.get().await {
@@ -280,22 +283,22 @@ impl Pool {
                         must_close: false,
                         is_committing: false,
                         pool: self.clone(),
-                        _turn: turn,
+                        _permit: permit,
                     });
                 }
                 Err(managed::PoolError::Backend(error))
-                    if error.is_of_number() && self.connections.status().size > 0 =>
+                    if error.is_too_many_connections() && self.connections.status().size > 0 =>
                 {
                     tracing::debug!(%error, "a request waits for a connection that is open");
-                    self.capacity.shrink(turn);
+                    self.limiter.shrink(permit);
                 }
                 Err(error) => {
                     match &error {
                         managed::PoolError::Timeout(managed::TimeoutType::Create) => {
-                            self.access().failed(&"connecting takes too long")
+                            self.availability().record_connect_failure(&"connecting takes too long")
                         }
-                        managed::PoolError::Backend(error) if error.is_of_number() => {
-                            self.access().failed(error)
+                        managed::PoolError::Backend(error) if error.is_too_many_connections() => {
+                            self.availability().record_connect_failure(error)
                         }
                         _ => {}
                     }
@@ -317,17 +320,17 @@ impl Pool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)
     }
 
-    pub(super) fn access(&self) -> &Access {
-        &self.connections.manager().access
+    pub(super) fn availability(&self) -> &Availability {
+        &self.connections.manager().availability
     }
 
     /// Takes note of whether a transaction may write now. One that may not is looked at by new connections: they tell a primary that is
     /// read-only from a standby, which is left.
-    pub(super) fn note_writable(&self, is_writable: bool) {
+    pub(super) fn record_writable(&self, is_writable: bool) {
         if is_writable {
-            self.access().takes_writes(true);
-        } else if !self.access().is_read_only() {
-            self.connections.manager().leave_all();
+            self.availability().accepts_writes(true);
+        } else if !self.availability().is_read_only() {
+            self.connections.manager().invalidate_all();
         }
     }
 }
@@ -335,13 +338,13 @@ impl Pool {
 /// A connection for as long as it is needed. Dropped in the middle of a transaction, or after a failure, it is closed: that undoes the
 /// transaction, and what the server is working on is cancelled.
 pub(super) struct Lease {
-    object: Option<Object<Manager>>,
+    object: Option<Object<ConnectionManager>>,
     must_close: bool,
     /// Set once a commit was sent: it is never cancelled, only left.
     is_committing: bool,
     pool: Pool,
     /// Dropped last: whose turn is next finds the connection in the pool.
-    _turn: Turn,
+    _permit: DatabasePermit,
 }
 
 impl Lease {
@@ -349,7 +352,7 @@ impl Lease {
         self.must_close = true;
     }
 
-    pub(super) fn is_begun(&self) -> bool {
+    pub(super) fn in_transaction(&self) -> bool {
         self.must_close
     }
 
@@ -363,23 +366,23 @@ impl Lease {
     }
 
     /// Looks at an answer that `within` gave, before it is used.
-    pub(super) fn settle<T>(
+    pub(super) fn check_result<T>(
         &mut self,
-        answer: Result<Result<T, Error>, Elapsed>,
-    ) -> Result<T, Fault> {
-        match answer {
-            Ok(Ok(answer)) => {
-                self.pool.access().answered();
-                Ok(answer)
+        result: Result<Result<T, Error>, Elapsed>,
+    ) -> Result<T, QueryError> {
+        match result {
+            Ok(Ok(result)) => {
+                self.pool.availability().record_response();
+                Ok(result)
             }
             Ok(Err(error)) => {
-                self.examine(&error);
-                Err(Fault::Database(error))
+                self.inspect_error(&error);
+                Err(QueryError::Database(error))
             }
             Err(_) => {
                 // Nobody must wait behind it.
                 self.must_close = true;
-                Err(Fault::Store(
+                Err(QueryError::Store(
                     Reason::DatabaseUnavailable.caused_by("the database did not answer in time"),
                 ))
             }
@@ -387,18 +390,18 @@ impl Lease {
     }
 
     /// Looks at an error in case it speaks of the connection, or of all of them.
-    pub(super) fn examine(&mut self, error: &Error) {
+    pub(super) fn inspect_error(&mut self, error: &Error) {
         let is_broken = is_broken(error);
         self.must_close |= is_broken;
         if !is_broken && error.code().is_some() {
-            self.pool.access().answered();
+            self.pool.availability().record_response();
         }
         // That a primary is read-only was found out when the connection was made, and no host was better.
         let is_expected = self.is_read_only
-            && self.made.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_LOOK_MS);
-        if empties_pool(error) && !(is_read_only(error) && is_expected) {
+            && self.opened_at.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_RECHECK_MS);
+        if invalidates_pool(error) && !(is_read_only(error) && is_expected) {
             self.must_close = true;
-            self.pool.connections.manager().leave_all();
+            self.pool.connections.manager().invalidate_all();
         }
     }
 }
@@ -422,7 +425,7 @@ impl Drop for Lease {
         if self.is_committing {
             return connection.task.abort();
         }
-        end_now(
+        cancel_and_close(
             connection.client.cancel_token(),
             connection.task,
             self.pool.connections.manager().target.clone(),
@@ -431,9 +434,9 @@ impl Drop for Lease {
 }
 
 /// Undoes a transaction, so that its connection can be used again.
-pub(super) async fn leave(mut lease: Lease) {
-    let answer = within(lease.client.batch_execute("ROLLBACK")).await;
-    if lease.settle(answer).is_ok() {
+pub(super) async fn roll_back(mut lease: Lease) {
+    let result = with_response_timeout(lease.client.batch_execute("ROLLBACK")).await;
+    if lease.check_result(result).is_ok() {
         lease.end();
     }
 }
@@ -446,12 +449,12 @@ macro_rules! retried {
             let mut $lease = $shared.pool.get().await?;
             // Dropped before the answer is there, the lease ends the statement.
             $lease.begin();
-            let answer = $crate::database::connection::within($query).await;
+            let answer = $crate::database::connection::with_response_timeout($query).await;
             $lease.end();
-            match $lease.settle(answer) {
+            match $lease.check_result(answer) {
                 Ok(answer) => break Ok(answer),
-                Err(fault) if !is_second && fault.is_worth_repeating() => is_second = true,
-                Err(fault) => break Err(fault.told()),
+                Err(fault) if !is_second && fault.is_retryable_read() => is_second = true,
+                Err(fault) => break Err(fault.into_store_error()),
             }
         }
     }};

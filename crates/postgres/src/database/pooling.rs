@@ -50,7 +50,7 @@ impl FromStr for Pooling {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum TransactionKind {
     /// One snapshot for several reads.
     Snapshot,
     /// Writing, so its commit waits for the disk.
@@ -59,26 +59,28 @@ pub(super) enum Purpose {
 
 impl Pooling {
     /// The statements that begin a transaction, in one message. Where the session can't hold its limits, the transaction does.
-    pub(super) fn begin(self, purpose: Purpose) -> &'static str {
-        static LIMITED: LazyLock<[String; 2]> = LazyLock::new(|| {
+    pub(super) fn begin(self, kind: TransactionKind) -> &'static str {
+        static BEGIN_WITH_TIMEOUTS: LazyLock<[String; 2]> = LazyLock::new(|| {
             let limits = format!(
                 "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
                  SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}"
             );
             // No snapshot is taken by SET, and one is by SELECT.
             let durable = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
-            let warns = "SET LOCAL client_min_messages = warning";
+            let enable_warnings = "SET LOCAL client_min_messages = warning";
             [
                 format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {limits}"),
-                format!("BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {warns}; {durable}"),
+                format!(
+                    "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {enable_warnings}; {durable}"
+                ),
             ]
         });
-        let [snapshot, write] = &*LIMITED;
-        match (self, purpose) {
-            (Self::Session, Purpose::Snapshot) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
-            (Self::Session, Purpose::Write) => "BEGIN",
-            (Self::Transaction, Purpose::Snapshot) => snapshot,
-            (Self::Transaction, Purpose::Write) => write,
+        let [snapshot, write] = &*BEGIN_WITH_TIMEOUTS;
+        match (self, kind) {
+            (Self::Session, TransactionKind::Snapshot) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
+            (Self::Session, TransactionKind::Write) => "BEGIN",
+            (Self::Transaction, TransactionKind::Snapshot) => snapshot,
+            (Self::Transaction, TransactionKind::Write) => write,
         }
     }
 }

@@ -9,26 +9,29 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use kvstore_storage::{Allowance, EngineError, Held, Reason, RefusalClass, StoreError, ValueShare};
+use kvstore_storage::{
+    EngineError, Reason, RejectionClass, Reserved, ResponseReservation, StoreError,
+    ValueReservation,
+};
 use kvstore_types::{
     Entry, Header, Key, Projection, Revision, Timestamp, limits::INLINE_VALUE_BYTES_MAX,
 };
 use tokio_postgres::Row;
 
 use super::{
-    connection::within,
+    connection::with_response_timeout,
     distribute::by_shard,
-    error::Fault,
+    error::QueryError,
     limits::{CONFIRMATIONS_MAX, DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
-    pool::{leave, retried},
-    pooling::Purpose,
-    rows::{self, AFTER_HEADER, Stored, bigint},
-    shared::Shared,
-    visibility::{Seen, seen},
+    pool::{retried, roll_back},
+    pooling::TransactionKind,
+    rows::{self, AFTER_HEADER, StoredRow, bigint},
+    shared::PostgresState,
+    visibility::{Visibility, visibility_of},
 };
 
 /// Entries, and what has just expired beside them.
-type Sorted = (HashMap<Key, Entry>, JustExpired);
+type ClassifiedRows = (HashMap<Key, Entry>, JustExpired);
 
 #[derive(Debug, Default)]
 pub(super) struct JustExpired {
@@ -44,12 +47,12 @@ impl JustExpired {
     }
 
     /// The key at a place, in the order in which they were added.
-    pub(super) fn key(&self, place: usize) -> Option<&Key> {
-        self.keys.get(place).map(|(key, _)| key)
+    pub(super) fn key(&self, index: usize) -> Option<&Key> {
+        self.keys.get(index).map(|(key, _)| key)
     }
 }
 
-impl Shared {
+impl PostgresState {
     pub(super) async fn read(
         &self,
         key: &Key,
@@ -66,38 +69,43 @@ impl Shared {
         }?;
         let Some(row) = row else { return Ok(None) };
         let stored = rows::stored(&row)?;
-        match seen(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
-            Seen::There
+        match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
+            Visibility::Live
                 if projection == Projection::Header && rows::needs_value(&row, &stored.header)? =>
             {
-                let _share = ValueShare::take(&self.budget, key, stored.header.value_len)?;
+                let _reservation =
+                    ValueReservation::reserve(&self.budget, key, stored.header.value_len)?;
                 let entry = Box::pin(self.read(key, Projection::Full)).await?;
                 Ok(entry.map(|entry| Entry { value: None, ..entry }))
             }
-            Seen::There => Ok(Some(entry(key, &stored, &row, projection)?)),
-            Seen::Absent => Ok(None),
-            Seen::JustExpired => match self.read_once_free(key, &stored, projection).await {
-                // Nobody can write it. Where a write was under way when the database became read-only, it may still be seen later.
-                Err(error) if error.refused_for() == Some(Reason::DatabaseReadOnly) => Ok(None),
-                read => read,
-            },
+            Visibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
+            Visibility::Missing => Ok(None),
+            Visibility::JustExpired => {
+                match self.read_with_share_lock(key, &stored, projection).await {
+                    // Nobody can write it. Where a write was under way when the database became read-only, it may still be seen later.
+                    Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => {
+                        Ok(None)
+                    }
+                    read => read,
+                }
+            }
         }
     }
 
     /// Reads a key once no writer holds it any more. What is due then is absent for good.
-    async fn read_once_free(
+    async fn read_with_share_lock(
         &self,
         key: &Key,
-        expired: &Stored,
+        expired: &StoredRow,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
-        self.expire(expired.header.expires_at.unwrap_or_default()).await?;
-        let row = retried!(self, lease => lease.limited(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
+        self.save_expiry(expired.header.expires_at.unwrap_or_default()).await?;
+        let row = retried!(self, lease => lease.with_timeouts(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
         let Some(row) = row else { return Ok(None) };
         let stored = rows::stored(&row)?;
-        match seen(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
-            Seen::There => Ok(Some(entry(key, &stored, &row, projection)?)),
-            Seen::Absent | Seen::JustExpired => Ok(None),
+        match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
+            Visibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
+            Visibility::Missing | Visibility::JustExpired => Ok(None),
         }
     }
 
@@ -105,18 +113,24 @@ impl Shared {
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
         let small = bigint(INLINE_VALUE_BYTES_MAX as u64);
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             let rows = retried!(self, lease => lease.query(&lease.statements.read_small, &[&names, &small]))?;
-            let (mut found, just_expired) = self.sort(rows)?;
-            let mut room = Allowance::of(&self.budget);
+            let (mut found, just_expired) = self.classify_rows(rows)?;
+            let mut reservation = ResponseReservation::new(&self.budget);
             for entry in keys.iter().filter_map(|key| found.get(key)) {
-                room.take(&entry.key, entry.header.value_len).map_err(EngineError::from)?;
+                reservation
+                    .reserve(&entry.key, entry.header.value_len)
+                    .map_err(EngineError::from)?;
             }
-            if self.confirm(&just_expired).await?.is_none() && self.read_large(&mut found).await? {
-                return Ok(room.hold(keys.iter().map(|key| found.get(key).cloned()).collect()));
+            if self.confirm_expired(&just_expired).await?.is_none()
+                && self.read_large(&mut found).await?
+            {
+                return Ok(
+                    reservation.attach(keys.iter().map(|key| found.get(key).cloned()).collect())
+                );
             }
         }
         Err(Reason::Contention.into())
@@ -141,39 +155,42 @@ impl Shared {
 
     /// Waits for the writers of keys that have just expired. In return the place of the first that was changed since, or that somebody may
     /// still change, where there is one: what was read with it must be read again.
-    pub(super) async fn confirm(
+    pub(super) async fn confirm_expired(
         &self,
         just_expired: &JustExpired,
     ) -> Result<Option<usize>, StoreError> {
         if just_expired.keys.is_empty() {
             return Ok(None);
         }
-        match self.confirm_some(just_expired).await {
+        match self.confirm_in_chunks(just_expired).await {
             // As for a single key: nobody can write them.
-            Err(error) if error.refused_for() == Some(Reason::DatabaseReadOnly) => Ok(None),
+            Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => Ok(None),
             confirmed => confirmed,
         }
     }
 
-    async fn confirm_some(&self, just_expired: &JustExpired) -> Result<Option<usize>, StoreError> {
-        self.expire(just_expired.latest).await?;
-        let (begun, mut confirmed) = (Instant::now(), 0);
+    async fn confirm_in_chunks(
+        &self,
+        just_expired: &JustExpired,
+    ) -> Result<Option<usize>, StoreError> {
+        self.save_expiry(just_expired.latest).await?;
+        let (started, mut confirmed) = (Instant::now(), 0);
         for keys in just_expired.keys.chunks(CONFIRMATIONS_MAX) {
-            if confirmed > 0 && begun.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
+            if confirmed > 0 && started.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
                 // Each statement may wait for rows: together they wait hardly longer than one.
                 return Ok(Some(confirmed));
             }
             let changed = match self.find_changed(keys).await {
                 // A page can end before what is held.
-                Err(StoreError::Refused(refusal))
-                    if refusal.class == RefusalClass::Overloaded && confirmed > 0 =>
+                Err(StoreError::Rejected(rejection))
+                    if rejection.class == RejectionClass::Overloaded && confirmed > 0 =>
                 {
                     Some(0)
                 }
                 changed => changed?,
             };
-            if let Some(place) = changed {
-                return Ok(Some(confirmed + place));
+            if let Some(index) = changed {
+                return Ok(Some(confirmed + index));
             }
             confirmed += keys.len();
         }
@@ -185,11 +202,11 @@ impl Shared {
         let rows = if self.pool.is_distributed() {
             match self.confirm_by_shard(&names).await {
                 // It met a sweeper halfway, which locks rows of several shards too.
-                Err(fault) if fault.is_conflict() => return Ok(Some(0)),
-                rows => rows.map_err(Fault::told)?,
+                Err(error) if error.is_conflict() => return Ok(Some(0)),
+                rows => rows.map_err(QueryError::into_store_error)?,
             }
         } else {
-            retried!(self, lease => lease.limited(lease.query(&lease.statements.confirm, &[&names])))?
+            retried!(self, lease => lease.with_timeouts(lease.query(&lease.statements.confirm, &[&names])))?
         };
         let mut revisions = HashMap::with_capacity(rows.len());
         for row in &rows {
@@ -204,26 +221,27 @@ impl Shared {
 
     /// The rows under these names, a statement for each shard of them. All are one transaction, which is undone, so that no lock is
     /// written to disk.
-    async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, Fault> {
+    async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, QueryError> {
         let mut lease = self.pool.get().await?;
         lease.begin();
-        let answer = within(async {
+        let result = with_response_timeout(async {
             let shards = by_shard(&lease.client, names).await?;
-            let (lease, confirm) = (&lease, &lease.statements.confirm);
+            let (lease, statement) = (&lease, &lease.statements.confirm);
             let rows = try_join_all(
-                shards.iter().map(|names| async move { lease.query(confirm, &[names]).await }),
+                shards.iter().map(|names| async move { lease.query(statement, &[names]).await }),
             );
-            let ((), rows) = tokio::try_join!(biased; lease.start(Purpose::Write), rows)?;
+            let ((), rows) =
+                tokio::try_join!(biased; lease.begin_transaction(TransactionKind::Write), rows)?;
             Ok(rows.into_iter().flatten().collect())
         });
-        let answer = answer.await;
-        let rows = lease.settle(answer)?;
-        leave(lease).await;
+        let result = result.await;
+        let rows = lease.check_result(result)?;
+        roll_back(lease).await;
         Ok(rows)
     }
 
     /// The entries among rows, and those that have just expired.
-    fn sort(&self, rows: Vec<Row>) -> Result<Sorted, StoreError> {
+    fn classify_rows(&self, rows: Vec<Row>) -> Result<ClassifiedRows, StoreError> {
         let (mut found, mut just_expired) =
             (HashMap::with_capacity(rows.len()), JustExpired::default());
         // One time for all of them, which is not before any of them was read.
@@ -233,13 +251,13 @@ impl Shared {
         }
         for row in rows {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
-            match seen(&stored, now) {
-                Seen::There => {
+            match visibility_of(&stored, now) {
+                Visibility::Live => {
                     let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
                     found.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
                 }
-                Seen::Absent => {}
-                Seen::JustExpired => just_expired.add(key, &stored.header),
+                Visibility::Missing => {}
+                Visibility::JustExpired => just_expired.add(key, &stored.header),
             }
         }
         Ok((found, just_expired))
@@ -248,7 +266,7 @@ impl Shared {
 
 fn entry(
     key: &Key,
-    stored: &Stored,
+    stored: &StoredRow,
     row: &Row,
     projection: Projection,
 ) -> Result<Entry, StoreError> {

@@ -5,7 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Reason, StoreError, ValueShare, hold_entry, limits::READ_WAIT_MS_MAX};
+use kvstore_storage::{
+    Reason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX, reserve_for_entry,
+};
 use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
 
@@ -14,44 +16,49 @@ use super::{
     pool::retried,
     read_queue::{BatchedRead, Waiter},
     rows::{self, AFTER_HEADER, bigint},
-    shared::Shared,
-    visibility::{Seen, seen},
+    shared::PostgresState,
+    visibility::{Visibility, visibility_of},
 };
 
 /// Reads one key, with others where there are any.
-pub(super) async fn read(shared: &Arc<Shared>, key: &Key) -> Result<Option<Entry>, StoreError> {
-    let (reply, answer) = oneshot::channel();
+pub(super) async fn read(
+    shared: &Arc<PostgresState>,
+    key: &Key,
+) -> Result<Option<Entry>, StoreError> {
+    let (reply, result) = oneshot::channel();
     if shared.reads.add(Waiter { key: key.clone(), reply })? {
-        tokio::spawn(run(UnderWay { shared: Arc::clone(shared), has_ended: false }));
+        tokio::spawn(run(ReadTaskGuard { shared: Arc::clone(shared), is_finished: false }));
     }
-    let gone = |_| Reason::StoreFailed.caused_by("the task that read it ended");
+    let task_exited = |_| Reason::StoreFailed.caused_by("the task that read it ended");
     // Its own statement has a deadline, but those before it in the queue have theirs too.
-    let answer = timeout(Duration::from_millis(READ_WAIT_MS_MAX), answer).await;
-    let answer = answer.map_err(|_| {
+    let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
+    let result = result.map_err(|_| {
         Reason::DatabaseUnavailable.caused_by("the database did not answer in time")
     })?;
-    match answer.map_err(gone)?? {
+    match result.map_err(task_exited)?? {
         BatchedRead::Read(entry) => {
-            Ok(entry.map(|entry| hold_entry(&shared.budget, entry)).transpose()?)
+            Ok(entry.map(|entry| reserve_for_entry(&shared.budget, entry)).transpose()?)
         }
-        BatchedRead::ReadAlone { value_len } => {
-            let share = ValueShare::take(&shared.budget, key, value_len)?;
+        BatchedRead::ReadIndividually { value_len } => {
+            let reservation = ValueReservation::reserve(&shared.budget, key, value_len)?;
             let entry = shared.read(key, Projection::Full).await?;
-            Ok(entry
-                .map(|entry| Entry { value: entry.value.map(|value| share.hold(value)), ..entry }))
+            Ok(entry.map(|entry| Entry {
+                value: entry.value.map(|value| reservation.attach(value)),
+                ..entry
+            }))
         }
     }
 }
 
 /// A statement under way. Where its task panics, those who wait must not wait for it for ever.
-struct UnderWay {
-    shared: Arc<Shared>,
-    has_ended: bool,
+struct ReadTaskGuard {
+    shared: Arc<PostgresState>,
+    is_finished: bool,
 }
 
-impl Drop for UnderWay {
+impl Drop for ReadTaskGuard {
     fn drop(&mut self) {
-        if self.has_ended {
+        if self.is_finished {
             return;
         }
         self.shared.reads.fail();
@@ -59,22 +66,22 @@ impl Drop for UnderWay {
 }
 
 /// Reads what waits until nothing does.
-async fn run(mut under_way: UnderWay) {
-    while !under_way.has_ended {
-        let group = under_way.shared.reads.take();
-        under_way.shared.read_group(group).await;
-        under_way.has_ended = !under_way.shared.reads.goes_on();
+async fn run(mut guard: ReadTaskGuard) {
+    while !guard.is_finished {
+        let group = guard.shared.reads.take();
+        guard.shared.read_group(group).await;
+        guard.is_finished = !guard.shared.reads.should_continue();
     }
 }
 
-impl Shared {
+impl PostgresState {
     async fn read_group(&self, group: Vec<Waiter>) {
         let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
-        match self.answers(&names).await {
-            Ok(answers) => {
-                for (waiter, answer) in group.into_iter().zip(answers) {
+        match self.query_group(&names).await {
+            Ok(results) => {
+                for (waiter, result) in group.into_iter().zip(results) {
                     // A caller that went away does not need its answer.
-                    let _ = waiter.reply.send(answer);
+                    let _ = waiter.reply.send(result);
                 }
             }
             Err(error) => {
@@ -85,7 +92,7 @@ impl Shared {
         }
     }
 
-    async fn answers(
+    async fn query_group(
         &self,
         names: &[&str],
     ) -> Result<Vec<Result<BatchedRead, StoreError>>, StoreError> {
@@ -96,12 +103,12 @@ impl Shared {
         for row in &rows {
             found.insert(rows::column::<&str>(row, 0)?, row);
         }
-        let answer = |name: &&str| {
+        let result_for = |name: &&str| {
             let Some(row) = found.get(name) else { return Ok(BatchedRead::Read(None)) };
             let stored = rows::stored(row)?;
-            match seen(&stored, self.time.at(rows::column(row, AFTER_HEADER)?)) {
-                Seen::Absent => Ok(BatchedRead::Read(None)),
-                Seen::There if stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES => {
+            match visibility_of(&stored, self.time.at(rows::column(row, AFTER_HEADER)?)) {
+                Visibility::Missing => Ok(BatchedRead::Read(None)),
+                Visibility::Live if stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES => {
                     let value = rows::value(row, AFTER_HEADER + 1, &stored.header)?;
                     Ok(BatchedRead::Read(Some(rows::entry(
                         row,
@@ -110,11 +117,11 @@ impl Shared {
                         Some(value),
                     )?)))
                 }
-                Seen::There | Seen::JustExpired => {
-                    Ok(BatchedRead::ReadAlone { value_len: stored.header.value_len })
+                Visibility::Live | Visibility::JustExpired => {
+                    Ok(BatchedRead::ReadIndividually { value_len: stored.header.value_len })
                 }
             }
         };
-        Ok(names.iter().map(answer).collect())
+        Ok(names.iter().map(result_for).collect())
     }
 }

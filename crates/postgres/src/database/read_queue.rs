@@ -11,7 +11,7 @@ use super::limits::{DATABASE_READ_GROUP_MAX, DATABASE_READ_GROUPS_MAX};
 pub(super) enum BatchedRead {
     Read(Option<Entry>),
     /// Its value is large, or it has just expired: it is read alone.
-    ReadAlone {
+    ReadIndividually {
         value_len: u64,
     },
 }
@@ -23,10 +23,10 @@ pub(super) struct Waiter {
 
 /// The reads that wait, and how many statements are under way.
 #[derive(Default)]
-pub(super) struct ReadQueue(Mutex<Waiting>);
+pub(super) struct ReadQueue(Mutex<ReadQueueState>);
 
 #[derive(Default)]
-struct Waiting {
+struct ReadQueueState {
     waiting: Vec<Waiter>,
     running: usize,
 }
@@ -40,9 +40,10 @@ impl ReadQueue {
         }
         state.waiting.push(waiter);
         let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_MAX / 4);
-        let starts = state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);
-        state.running += usize::from(starts);
-        Ok(starts)
+        let needs_task =
+            state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);
+        state.running += usize::from(needs_task);
+        Ok(needs_task)
     }
 
     pub(super) fn take(&self) -> Vec<Waiter> {
@@ -52,7 +53,7 @@ impl ReadQueue {
     }
 
     /// Whether a statement is to go on: if not, it no longer counts as under way.
-    pub(super) fn goes_on(&self) -> bool {
+    pub(super) fn should_continue(&self) -> bool {
         let mut state = self.0.lock();
         if state.waiting.is_empty() {
             state.running -= 1;

@@ -12,7 +12,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Allowance, Budget, Held, Reason, StoreError, limits::SCAN_TIME_MS_MAX};
+use kvstore_storage::{
+    Budget, Reason, Reserved, ResponseReservation, StoreError, limits::SCAN_TIME_MS_MAX,
+};
 use kvstore_types::{
     Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision,
     limits::{KEY_CHARS_MAX, PAGE_ENTRIES_MAX},
@@ -20,16 +22,16 @@ use kvstore_types::{
 use tokio_postgres::Row;
 
 use super::{
-    connection::within,
-    error::Fault,
+    connection::with_response_timeout,
+    error::QueryError,
     limits::DATABASE_ATTEMPTS_MAX,
     pool::Lease,
-    pooling::Purpose,
+    pooling::TransactionKind,
     read::JustExpired,
     rows::{self, AFTER_HEADER},
-    shared::Shared,
-    time::{Now, StoreTime},
-    visibility::{Seen, seen},
+    shared::PostgresState,
+    time::{ClockReading, DatabaseClock},
+    visibility::{Visibility, visibility_of},
 };
 
 /// How much longer each answer of a search is than the one before.
@@ -38,128 +40,152 @@ const ROWS_GROWTH: usize = 16;
 /// A text after every key.
 static AFTER_ALL: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(KEY_CHARS_MAX + 1));
 
-impl Shared {
-    pub(super) async fn read_range(&self, scan: &RangeQuery) -> Result<Held<Page>, StoreError> {
-        let mut broke = false;
+impl PostgresState {
+    pub(super) async fn read_range(&self, scan: &RangeQuery) -> Result<Reserved<Page>, StoreError> {
+        let mut was_disconnected = false;
         for _ in 0..DATABASE_ATTEMPTS_MAX {
-            match self.page(scan).await {
+            match self.try_read_page(scan).await {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {}
-                Err(fault) if fault.is_broken_connection() && !broke => broke = true,
-                Err(fault) if fault.is_conflict() => {}
-                Err(fault) => return Err(fault.told()),
+                Err(error) if error.is_broken_connection() && !was_disconnected => {
+                    was_disconnected = true
+                }
+                Err(error) if error.is_conflict() => {}
+                Err(error) => return Err(error.into_store_error()),
             }
         }
         Err(Reason::Contention.into())
     }
 
     /// One attempt: `None` where nothing lies before a key that had just expired, and was changed meanwhile.
-    async fn page(&self, scan: &RangeQuery) -> Result<Option<Held<Page>>, Fault> {
+    async fn try_read_page(&self, scan: &RangeQuery) -> Result<Option<Reserved<Page>>, QueryError> {
         let applied = self.applied();
-        let bounds = Bounds::of(scan);
+        let bounds = Bounds::new(scan);
         // Each shard would give as many values as the whole page needs.
         let is_one_table = scan.projection == Projection::Header || !self.pool.is_distributed();
         // A filter is applied here, and most of the values would come for nothing.
         let is_dense = scan.projection == Projection::Header || scan.filter.is_none();
-        let cut =
-            if is_one_table && is_dense { self.cut_at_once(scan, &bounds).await? } else { None };
-        let mut cut = match cut {
-            Some(cut) => cut,
-            None => self.cut_in_steps(scan, bounds).await?,
+        let builder = if is_one_table && is_dense {
+            self.build_in_one_query(scan, &bounds).await?
+        } else {
+            None
         };
-        let is_cut = match self.confirm(&cut.just_expired).await? {
-            Some(changed) => cut.end_before(changed, scan.reverse),
+        let mut builder = match builder {
+            Some(builder) => builder,
+            None => self.build_in_steps(scan, bounds).await?,
+        };
+        let is_complete = match self.confirm_expired(&builder.just_expired).await? {
+            Some(changed) => builder.end_before(changed, scan.reverse),
             None => true,
         };
-        Ok(is_cut.then(|| cut.page(applied)))
+        Ok(is_complete.then(|| builder.into_page(applied)))
     }
 
     /// `None` where one statement does not give the whole page.
-    async fn cut_at_once(
+    async fn build_in_one_query(
         &self,
         scan: &RangeQuery,
         bounds: &Bounds<'_>,
-    ) -> Result<Option<Cut>, Fault> {
-        let mut cut = Cut::new(scan, &self.budget);
-        let asked = cut.limit + 1;
+    ) -> Result<Option<PageBuilder>, QueryError> {
+        let mut builder = PageBuilder::new(scan, &self.budget);
+        let requested = builder.limit + 1;
         let values = match scan.projection {
-            Projection::Full => Values::UpTo(cut.room.values_max() / asked as u64),
-            Projection::Header => Values::None,
+            Projection::Full => {
+                InlineValues::UpTo(builder.reservation.values_max() / requested as u64)
+            }
+            Projection::Header => InlineValues::None,
         };
         let mut lease = self.pool.get().await?;
         lease.begin();
-        let answer = within(rows_of(&lease, bounds, scan.reverse, asked, values)).await;
+        let result =
+            with_response_timeout(query_rows(&lease, bounds, scan.reverse, requested, values))
+                .await;
         lease.end();
-        let rows = lease.settle(answer)?;
+        let rows = lease.check_result(result)?;
         drop(lease);
-        let is_end = rows.len() < asked;
-        let is_cut = cut.add(rows, &self.time)? == More::No || is_end;
-        Ok((is_cut && cut.has_values()).then_some(cut))
+        let is_end = rows.len() < requested;
+        let is_complete = builder.add(rows, &self.time)? == NeedsMoreRows::No || is_end;
+        Ok((is_complete && builder.has_values()).then_some(builder))
     }
 
-    async fn cut_in_steps(&self, scan: &RangeQuery, mut bounds: Bounds<'_>) -> Result<Cut, Fault> {
-        let mut cut = Cut::new(scan, &self.budget);
-        let mut asked = cut.limit + 1;
+    async fn build_in_steps(
+        &self,
+        scan: &RangeQuery,
+        mut bounds: Bounds<'_>,
+    ) -> Result<PageBuilder, QueryError> {
+        let mut builder = PageBuilder::new(scan, &self.budget);
+        let mut requested = builder.limit + 1;
         let mut lease = self.pool.get().await?;
         let is_distributed = lease.is_distributed;
         lease.begin();
-        let answer = within(async {
+        let result = with_response_timeout(async {
             // Where there is no common snapshot, a transaction has none either.
             let begin = async {
-                if is_distributed { Ok(()) } else { lease.start(Purpose::Snapshot).await }
+                if is_distributed {
+                    Ok(())
+                } else {
+                    lease.begin_transaction(TransactionKind::Snapshot).await
+                }
             };
-            let (begun, rows) = tokio::join!(biased; begin, rows_of(&lease, &bounds, scan.reverse, asked, Values::None));
-            begun?;
+            let (begin_result, rows) = tokio::join!(biased; begin, query_rows(&lease, &bounds, scan.reverse, requested, InlineValues::None));
+            begin_result?;
             rows
         });
-        let answer = answer.await;
-        let mut rows = lease.settle(answer)?;
+        let result = result.await;
+        let mut rows = lease.check_result(result)?;
         loop {
-            let is_end = rows.len() < asked;
-            if cut.add(rows, &self.time)? == More::No || is_end {
+            let is_end = rows.len() < requested;
+            if builder.add(rows, &self.time)? == NeedsMoreRows::No || is_end {
                 break;
             }
-            if cut.is_over_time() {
-                cut.next = cut.last.clone();
+            if builder.is_over_time() {
+                builder.next = builder.last.clone();
                 break;
             }
             // Behind the keys that a filter leaves out there may be one that it selects.
-            asked = if cut.filter.is_some() {
-                (asked * ROWS_GROWTH).min(PAGE_ENTRIES_MAX)
+            requested = if builder.filter.is_some() {
+                (requested * ROWS_GROWTH).min(PAGE_ENTRIES_MAX)
             } else {
                 PAGE_ENTRIES_MAX
             };
-            bounds.pass(cut.last.as_ref(), scan.reverse);
-            let answer = within(rows_of(&lease, &bounds, scan.reverse, asked, Values::None)).await;
-            rows = lease.settle(answer)?;
+            bounds.advance_past(builder.last.as_ref(), scan.reverse);
+            let result = with_response_timeout(query_rows(
+                &lease,
+                &bounds,
+                scan.reverse,
+                requested,
+                InlineValues::None,
+            ))
+            .await;
+            rows = lease.check_result(result)?;
         }
-        cut.finish(lease).await?;
+        builder.finish(lease).await?;
         if is_distributed {
-            cut.read_changed(self).await?;
+            builder.read_changed(self).await?;
         }
-        Ok(cut)
+        Ok(builder)
     }
 }
 
 /// Which values come with their rows.
 #[derive(Clone, Copy)]
-enum Values {
+enum InlineValues {
     None,
     /// Those of so many bytes at most.
     UpTo(u64),
 }
 
-async fn rows_of(
+async fn query_rows(
     lease: &Lease,
     bounds: &Bounds<'_>,
     reverse: bool,
     limit: usize,
-    values: Values,
+    values: InlineValues,
 ) -> Result<Vec<Row>, tokio_postgres::Error> {
     let statement = if reverse { &lease.statements.page_down } else { &lease.statements.page_up };
     let value_max = match values {
-        Values::None => -1,
-        Values::UpTo(bytes) => rows::bigint(bytes),
+        InlineValues::None => -1,
+        InlineValues::UpTo(bytes) => rows::bigint(bytes),
     };
     lease
         .query(
@@ -176,14 +202,14 @@ struct Bounds<'a> {
 }
 
 /// The first text behind a key: no text holds a character less than this one.
-fn behind(key: &Key) -> String {
+fn successor(key: &Key) -> String {
     // Not as it is displayed, which escapes some characters.
     format!("{}\u{1}", key.as_str())
 }
 
 impl<'a> Bounds<'a> {
-    fn of(scan: &'a RangeQuery) -> Self {
-        let below = [scan.range.end().map(behind), scan.range.text_after_prefix()]
+    fn new(scan: &'a RangeQuery) -> Self {
+        let below = [scan.range.end().map(successor), scan.range.text_after_prefix()]
             .into_iter()
             .flatten()
             .min();
@@ -191,34 +217,36 @@ impl<'a> Bounds<'a> {
             from: scan.range.lower_text().into(),
             below: below.map_or(Cow::Borrowed(AFTER_ALL.as_str()), Cow::Owned),
         };
-        bounds.pass(scan.after.as_ref(), scan.reverse);
+        bounds.advance_past(scan.after.as_ref(), scan.reverse);
         bounds
     }
 
     /// Leaves what lies behind a key, where there is one.
-    fn pass(&mut self, key: Option<&Key>, reverse: bool) {
+    fn advance_past(&mut self, key: Option<&Key>, reverse: bool) {
         match key {
             Some(key) if reverse && key.as_str() < &*self.below => {
                 self.below = key.as_str().to_owned().into()
             }
-            Some(key) if !reverse && key.as_str() >= &*self.from => self.from = behind(key).into(),
+            Some(key) if !reverse && key.as_str() >= &*self.from => {
+                self.from = successor(key).into()
+            }
             _ => {}
         }
     }
 }
 
 #[derive(PartialEq, Eq)]
-enum More {
+enum NeedsMoreRows {
     Yes,
     No,
 }
 
 /// A page as far as it is cut.
-struct Cut {
+struct PageBuilder {
     filter: Option<KeyFilter>,
     records_max: usize,
     /// Read with the first rows that can expire.
-    now: Option<Now>,
+    now: Option<ClockReading>,
     limit: usize,
     projection: Projection,
     deadline: Instant,
@@ -227,15 +255,15 @@ struct Cut {
     /// What was examined before each of them.
     before_expired: Vec<Option<Key>>,
     /// They take room until they are confirmed.
-    room_of_expired: Allowance,
+    expired_reservation: ResponseReservation,
     /// Values are read once the page has room for them, or with their rows where they are small.
-    room: Allowance,
+    reservation: ResponseReservation,
     examined: usize,
     last: Option<Key>,
     next: Option<Key>,
 }
 
-impl Cut {
+impl PageBuilder {
     fn new(scan: &RangeQuery, budget: &Budget) -> Self {
         Self {
             filter: scan.filter.clone(),
@@ -247,8 +275,8 @@ impl Cut {
             entries: Vec::new(),
             just_expired: JustExpired::default(),
             before_expired: Vec::new(),
-            room_of_expired: Allowance::of(budget),
-            room: Allowance::of(budget),
+            expired_reservation: ResponseReservation::new(budget),
+            reservation: ResponseReservation::new(budget),
             examined: 0,
             last: None,
             next: None,
@@ -266,7 +294,7 @@ impl Cut {
     }
 
     /// The one time by which all rows are judged: not before any of the first rows that can expire was read.
-    fn now(&mut self, rows: &[Row], time: &StoreTime) -> Result<Now, StoreError> {
+    fn now(&mut self, rows: &[Row], time: &DatabaseClock) -> Result<ClockReading, StoreError> {
         if let Some(now) = self.now {
             return Ok(now);
         }
@@ -281,55 +309,55 @@ impl Cut {
     }
 
     /// Takes rows into the page, up to the first that does not go in.
-    fn add(&mut self, rows: Vec<Row>, time: &StoreTime) -> Result<More, StoreError> {
+    fn add(&mut self, rows: Vec<Row>, time: &DatabaseClock) -> Result<NeedsMoreRows, StoreError> {
         let now = self.now(&rows, time)?;
         for row in rows {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
             let is_selected =
                 self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
-            let seen = if is_selected { seen(&stored, now) } else { Seen::Absent };
+            let seen = if is_selected { visibility_of(&stored, now) } else { Visibility::Missing };
             let weight =
                 if self.projection == Projection::Full { stored.header.value_len } else { 0 };
             let is_full = self.entries.len() >= self.limit || self.examined >= self.records_max;
             let fits = !is_full
                 && match seen {
-                    Seen::There => self.room.take_for_page(&key, weight)?,
+                    Visibility::Live => self.reservation.reserve_for_page(&key, weight)?,
                     // One is examined in any case, so that paging gets on.
-                    Seen::JustExpired => {
-                        self.last.is_none() || self.room_of_expired.take(&key, 0).is_ok()
+                    Visibility::JustExpired => {
+                        self.last.is_none() || self.expired_reservation.reserve(&key, 0).is_ok()
                     }
-                    Seen::Absent => true,
+                    Visibility::Missing => true,
                 };
             if !fits {
                 self.next = self.last.take();
-                return Ok(More::No);
+                return Ok(NeedsMoreRows::No);
             }
             self.examined += 1;
             match seen {
-                Seen::There => {
+                Visibility::Live => {
                     let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
                     self.entries.push(rows::entry(&row, key.clone(), stored.header, value)?);
                 }
-                Seen::Absent => {}
-                Seen::JustExpired => {
+                Visibility::Missing => {}
+                Visibility::JustExpired => {
                     self.just_expired.add(key.clone(), &stored.header);
                     self.before_expired.push(self.last.take());
                 }
             }
             self.last = Some(key);
         }
-        Ok(More::Yes)
+        Ok(NeedsMoreRows::Yes)
     }
 
     /// Reads the values, and ends the transaction where there is one.
-    async fn finish(&mut self, mut lease: Lease) -> Result<(), Fault> {
-        let is_full = self.projection == Projection::Full && !self.entries.is_empty();
+    async fn finish(&mut self, mut lease: Lease) -> Result<(), QueryError> {
+        let needs_values = self.projection == Projection::Full && !self.entries.is_empty();
         let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
         let revisions: Vec<_> =
             self.entries.iter().map(|entry| rows::bigint(entry.header.revision.0)).collect();
-        let answer = within(async {
+        let result = with_response_timeout(async {
             let values = async {
-                match (is_full, lease.is_distributed) {
+                match (needs_values, lease.is_distributed) {
                     (false, _) => Ok(Vec::new()),
                     (true, false) => lease.query(&lease.statements.page_values, &[&names]).await,
                     (true, true) => {
@@ -344,15 +372,15 @@ impl Cut {
                     lease.client.batch_execute("COMMIT").await
                 }
             };
-            let (values, ended) = tokio::join!(biased; values, end);
-            ended?;
+            let (values, commit_result) = tokio::join!(biased; values, end);
+            commit_result?;
             values
         });
-        let answer = answer.await;
-        let rows = lease.settle(answer)?;
+        let result = result.await;
+        let rows = lease.check_result(result)?;
         lease.end();
         let is_distributed = lease.is_distributed;
-        if !is_full {
+        if !needs_values {
             return Ok(());
         }
         let mut values = HashMap::with_capacity(rows.len());
@@ -365,7 +393,7 @@ impl Cut {
                 None if is_distributed => {}
                 None => {
                     return Err(
-                        StoreError::Damaged(format!("key {} has no value", entry.key)).into()
+                        StoreError::Corrupt(format!("key {} has no value", entry.key)).into()
                     );
                 }
             }
@@ -375,11 +403,11 @@ impl Cut {
 
     /// Without a common snapshot a row may change before its value is read. Such entries are read anew, each whole, as far as the page
     /// has room and time for them: it is cut behind the last that it has.
-    async fn read_changed(&mut self, shared: &Shared) -> Result<(), StoreError> {
+    async fn read_changed(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
         if self.projection == Projection::Header {
             return Ok(());
         }
-        let bytes_max = self.room.values_max();
+        let bytes_max = self.reservation.values_max();
         let (mut kept, mut bytes, mut examined) = (Vec::with_capacity(self.entries.len()), 0, None);
         for entry in std::mem::take(&mut self.entries) {
             let key = entry.key.clone();
@@ -420,7 +448,7 @@ impl Cut {
         self.next.is_some()
     }
 
-    fn page(self, applied: Revision) -> Held<Page> {
-        self.room.hold(Page { entries: self.entries, next: self.next, applied })
+    fn into_page(self, applied: Revision) -> Reserved<Page> {
+        self.reservation.attach(Page { entries: self.entries, next: self.next, applied })
     }
 }

@@ -5,45 +5,47 @@
 
 use std::sync::LazyLock;
 
-use kvstore_storage::{Cover, Reason, StoreError};
+use kvstore_storage::{CacheWriteGuard, Reason, StoreError};
 use kvstore_types::{Key, RestoreBatch, RestoreOutcome, Revision, evaluate_restore};
 use tokio_postgres::types::ToSql;
 
 use super::{
-    commit::{RowArrays, finish},
-    connection::within,
-    error::{Failure, Fault},
+    commit::{RowArrays, commit_transaction},
+    connection::with_response_timeout,
+    error::{AttemptFailure, QueryError},
     limits::{DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_ROWS_MAX},
     plan::FinalRow,
     pool::Lease,
-    pooling::Purpose,
-    rows::{self, Stored, bigint, micros},
-    shared::Shared,
-    table_lock::{KEEP_VACUUM_OUT, OUTWAIT_VACUUM},
+    pooling::TransactionKind,
+    rows::{self, StoredRow, bigint, micros},
+    shared::PostgresState,
+    table_lock::{LOCK_OUT_VACUUM, OUTWAIT_VACUUM},
 };
 use crate::boot_instant::BootInstant;
 
 /// Keeps all writers out. They wait behind this lock, so an autovacuum is sent away before.
 static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{OUTWAIT_VACUUM}; {KEEP_VACUUM_OUT}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
+        "{OUTWAIT_VACUUM}; {LOCK_OUT_VACUUM}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
          LOCK TABLE kv IN SHARE ROW EXCLUSIVE MODE"
     )
 });
 
-impl Shared {
+impl PostgresState {
     /// After `until` others may have gone on without this node, and it must not be written any more.
     pub(super) async fn restore(
         &self,
         batch: &RestoreBatch,
         until: BootInstant,
-        cover: Option<&dyn Cover>,
+        guard: Option<&dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, StoreError> {
-        match self.try_restore(batch, until, cover).await {
+        match self.try_restore(batch, until, guard).await {
             Ok(outcome) => Ok(outcome),
-            Err(Failure::Again(error) | Failure::Refused(error) | Failure::Final(error)) => {
-                Err(error)
-            }
+            Err(
+                AttemptFailure::Retryable(error)
+                | AttemptFailure::Rejected(error)
+                | AttemptFailure::Final(error),
+            ) => Err(error),
         }
     }
 
@@ -51,43 +53,44 @@ impl Shared {
         &self,
         batch: &RestoreBatch,
         until: BootInstant,
-        cover: Option<&dyn Cover>,
-    ) -> Result<RestoreOutcome, Failure> {
-        let mut lease = self.pool.get().await.map_err(Failure::Final)?;
+        guard: Option<&dyn CacheWriteGuard>,
+    ) -> Result<RestoreOutcome, AttemptFailure> {
+        let mut lease = self.pool.get().await.map_err(AttemptFailure::Final)?;
         let names: Vec<_> = batch.items().iter().map(|item| item.key.as_str()).collect();
-        let named: [&(dyn ToSql + Sync); 1] = [&names];
+        let key_params: [&(dyn ToSql + Sync); 1] = [&names];
         lease.begin();
-        let answer = within(async {
+        let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
-            connection.start(Purpose::Write).await?;
+            connection.begin_transaction(TransactionKind::Write).await?;
             connection.client.batch_execute(&LOCK_TABLE).await?;
             tokio::try_join!(
-                connection.query(&statements.headers, &named),
+                connection.query(&statements.headers, &key_params),
                 connection.query_one(&statements.last_revision, &[]),
                 connection.query_one(&statements.clock, &[]),
             )
         });
-        let answer = answer.await;
-        let (found, last, clock) = lease.settle(answer)?;
-        let server = rows::number(&clock, 2).map_err(Failure::Final)?;
-        if until < BootInstant::now() || cover.is_some_and(|cover| !cover.holds(server)) {
-            return Err(Failure::Final(Reason::DatabaseBusy.into()));
+        let result = result.await;
+        let (found, last, clock) = lease.check_result(result)?;
+        let server = rows::number(&clock, 2).map_err(AttemptFailure::Final)?;
+        if until < BootInstant::now() || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
+            return Err(AttemptFailure::Final(Reason::DatabaseBusy.into()));
         }
-        let last = Revision(rows::column::<i64>(&last, 0).map_err(Failure::Final)?.unsigned_abs());
-        let now = self.time.read(&clock, 0).map_err(Failure::Final)?.at;
-        let clock: i64 = rows::column(&clock, 0).map_err(Failure::Final)?;
+        let last =
+            Revision(rows::column::<i64>(&last, 0).map_err(AttemptFailure::Final)?.unsigned_abs());
+        let now = self.time.read(&clock, 0).map_err(AttemptFailure::Final)?.at;
+        let clock: i64 = rows::column(&clock, 0).map_err(AttemptFailure::Final)?;
         let stored = found.iter().map(|row| Ok((rows::key(row)?, rows::stored(row)?)));
-        let stored: std::collections::HashMap<Key, Stored> =
-            stored.collect::<Result<_, StoreError>>().map_err(Failure::Final)?;
+        let stored: std::collections::HashMap<Key, StoredRow> =
+            stored.collect::<Result<_, StoreError>>().map_err(AttemptFailure::Final)?;
         let current: Vec<_> = batch
             .items()
             .iter()
-            .map(|item| stored.get(&item.key).and_then(Stored::entry))
+            .map(|item| stored.get(&item.key).and_then(StoredRow::entry))
             .collect();
-        let done = evaluate_restore(batch, &current, last, now, now);
+        let evaluation = evaluate_restore(batch, &current, last, now, now);
         let prior =
             |key: &Key| stored.get(key).map_or(Revision(0), |stored| stored.header.revision);
-        let mut rows: Vec<_> = done
+        let mut rows: Vec<_> = evaluation
             .entries
             .iter()
             .map(|item| FinalRow {
@@ -99,40 +102,40 @@ impl Shared {
             .collect();
         rows.sort_unstable_by_key(|row| row.key);
         let latest_arrival = clock.saturating_add(micros(self.arrival_max));
-        cover.iter().for_each(|cover| cover.begin());
-        fill(&mut lease, &rows, latest_arrival, done.revision).await?;
-        finish(lease).await?;
-        self.note_applied(done.revision);
-        Ok(done.outcome)
+        guard.iter().for_each(|guard| guard.begin());
+        write_rows(&mut lease, &rows, latest_arrival, evaluation.revision).await?;
+        commit_transaction(lease).await?;
+        self.record_applied(evaluation.revision);
+        Ok(evaluation.outcome)
     }
 }
 
-async fn fill(
+async fn write_rows(
     lease: &mut Lease,
     rows: &[FinalRow<'_>],
     latest_arrival: i64,
-    greatest: Revision,
-) -> Result<(), Fault> {
+    highest_revision: Revision,
+) -> Result<(), QueryError> {
     if rows.is_empty() {
         return Ok(());
     }
-    let answer = within(async {
+    let result = with_response_timeout(async {
         let mut written = 0;
         for chunk in rows.chunks(DATABASE_STATEMENT_ROWS_MAX) {
-            let counted = lease
+            let count_row = lease
                 .query_one(
                     &lease.statements.upsert,
-                    &RowArrays::of(chunk, latest_arrival).parameters(),
+                    &RowArrays::build(chunk, latest_arrival).parameters(),
                 )
                 .await?;
-            written += counted.try_get::<_, i64>(0)?.unsigned_abs();
+            written += count_row.try_get::<_, i64>(0)?.unsigned_abs();
         }
-        lease.query_opt(&lease.statements.reach_revision, &[&bigint(greatest.0)]).await?;
+        lease.query_opt(&lease.statements.reach_revision, &[&bigint(highest_revision.0)]).await?;
         Ok(written)
     });
-    let answer = answer.await;
-    if lease.settle(answer)? == rows.len() as u64 {
+    let result = result.await;
+    if lease.check_result(result)? == rows.len() as u64 {
         return Ok(());
     }
-    Err(Fault::Store(Reason::Contention.into()))
+    Err(QueryError::Store(Reason::Contention.into()))
 }

@@ -11,25 +11,25 @@
 use kvstore_types::Revision;
 
 use super::{
-    connection::within,
-    error::Fault,
-    pooling::Purpose,
+    connection::with_response_timeout,
+    error::QueryError,
+    pooling::TransactionKind,
     rows::{self, bigint},
-    shared::{Shared, Source},
+    shared::{PostgresState, RevisionSource},
 };
 
-impl Shared {
+impl PostgresState {
     /// Whether this node has made sure that what comes from there was not given before.
-    pub(super) fn is_sure_of(&self, source: Source) -> bool {
+    pub(super) fn is_verified_source(&self, source: RevisionSource) -> bool {
         self.sources.lock().contains(&source)
     }
 
     /// Moves the sequence past this revision, and past all that may have been lost, unless it is there.
-    pub(super) async fn advance_revisions(&self, past: Revision) -> Result<(), Fault> {
+    pub(super) async fn advance_revisions(&self, past: Revision) -> Result<(), QueryError> {
         let mut lease = self.pool.get().await?;
         lease.begin();
-        let answer = within(async {
-            lease.start(Purpose::Write).await?;
+        let result = with_response_timeout(async {
+            lease.begin_transaction(TransactionKind::Write).await?;
             let is_new = lease.execute(&lease.statements.meet_run, &[]).await? > 0;
             // A statement of its own: the entries may lie on other machines than the sequence.
             let has_entries = is_new
@@ -45,8 +45,8 @@ impl Shared {
             lease.client.batch_execute("COMMIT").await?;
             Ok((moved, clock))
         });
-        let answer = answer.await;
-        let (moved, clock) = lease.settle(answer)?;
+        let result = result.await;
+        let (moved, clock) = lease.check_result(result)?;
         lease.end();
         if let Some(moved) = moved {
             let reached: i64 = rows::column(&moved, 0)?;
@@ -55,7 +55,7 @@ impl Shared {
                 "revisions were left out, so that none is given twice: the database was restarted, restored or copied"
             );
         }
-        let source = Source::of(&clock)?;
+        let source = RevisionSource::from_row(&clock)?;
         let mut sources = self.sources.lock();
         if !sources.contains(&source) {
             sources.push(source);

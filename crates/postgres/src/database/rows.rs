@@ -10,7 +10,7 @@ use tokio_postgres::{
     types::{FromSql, WasNull},
 };
 
-use crate::json_mark;
+use crate::json_tag;
 
 /// Where the media type lies, in statements that read entries.
 const MEDIA_TYPE: usize = 8;
@@ -19,14 +19,14 @@ pub(super) const AFTER_HEADER: usize = 9;
 
 /// What is stored under a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct StoredRow {
     /// A tombstone's header tells the revision and the time of the deletion, and in `expires_at` when it may go.
     pub(super) header: Header,
     /// The key was deleted.
     pub(super) is_tombstone: bool,
 }
 
-impl Stored {
+impl StoredRow {
     /// The entry's header, whether it has expired or not; `None` of a tombstone.
     pub(super) fn entry(&self) -> Option<Header> {
         (!self.is_tombstone).then_some(self.header)
@@ -34,27 +34,27 @@ impl Stored {
 }
 
 /// A column, as what it must be.
-pub(super) fn column<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T, StoreError> {
-    row.try_get(at).map_err(|error| match std::error::Error::source(&error) {
+pub(super) fn column<'a, T: FromSql<'a>>(row: &'a Row, index: usize) -> Result<T, StoreError> {
+    row.try_get(index).map_err(|error| match std::error::Error::source(&error) {
         Some(source) if source.is::<WasNull>() => {
-            StoreError::Damaged(format!("column {at} of a row is null"))
+            StoreError::Corrupt(format!("column {index} of a row is null"))
         }
-        _ => StoreError::Damaged(format!("column {at} of a row can't be read: {error}")),
+        _ => StoreError::Corrupt(format!("column {index} of a row can't be read: {error}")),
     })
 }
 
 /// A number that is never negative.
-pub(super) fn number(row: &Row, at: usize) -> Result<u64, StoreError> {
-    u64::try_from(column::<i64>(row, at)?)
-        .map_err(|_| StoreError::Damaged(format!("column {at} of a row is negative")))
+pub(super) fn number(row: &Row, index: usize) -> Result<u64, StoreError> {
+    u64::try_from(column::<i64>(row, index)?)
+        .map_err(|_| StoreError::Corrupt(format!("column {index} of a row is negative")))
 }
 
 pub(super) fn key(row: &Row) -> Result<Key, StoreError> {
     Key::from_stored(column::<&str>(row, 0)?.as_bytes())
-        .map_err(|error| StoreError::Damaged(format!("a stored key: {error}")))
+        .map_err(|error| StoreError::Corrupt(format!("a stored key: {error}")))
 }
 
-pub(super) fn stored(row: &Row) -> Result<Stored, StoreError> {
+pub(super) fn stored(row: &Row) -> Result<StoredRow, StoreError> {
     let header = Header {
         version: number(row, 2)?,
         revision: Revision(number(row, 3)?),
@@ -63,7 +63,7 @@ pub(super) fn stored(row: &Row) -> Result<Stored, StoreError> {
         expires_at: column::<Option<i64>>(row, 6)?.map(Timestamp::from_micros),
         value_len: number(row, 7)?,
     };
-    Ok(Stored { header, is_tombstone: column(row, 1)? })
+    Ok(StoredRow { header, is_tombstone: column(row, 1)? })
 }
 
 /// An entry, with what was read of its value.
@@ -87,26 +87,26 @@ pub(super) fn add_value(entry: &mut Entry, row: &Row) -> Result<(), StoreError> 
 
 fn media_type(
     row: &Row,
-    at: usize,
+    index: usize,
     header: &Header,
     value: Option<&[u8]>,
 ) -> Result<Option<MediaType>, StoreError> {
-    let Some(kept) = column::<Option<&str>>(row, at)? else { return Ok(None) };
-    let media_type = json_mark::media_type_of(kept, header.revision, value);
-    media_type.map_err(|error| StoreError::Damaged(format!("a stored media type: {error}")))
+    let Some(stored_type) = column::<Option<&str>>(row, index)? else { return Ok(None) };
+    let media_type = json_tag::media_type_of(stored_type, header.revision, value);
+    media_type.map_err(|error| StoreError::Corrupt(format!("a stored media type: {error}")))
 }
 
 /// Whether only the value tells what its media type is.
 pub(super) fn needs_value(row: &Row, header: &Header) -> Result<bool, StoreError> {
     Ok(column::<Option<&str>>(row, MEDIA_TYPE)?
-        .is_some_and(|kept| json_mark::is_doubtful(kept, header.revision)))
+        .is_some_and(|stored_type| json_tag::needs_verification(stored_type, header.revision)))
 }
 
 /// The value of an entry, held to the length that its header tells.
-pub(super) fn value(row: &Row, at: usize, header: &Header) -> Result<Bytes, StoreError> {
-    let value: &[u8] = column(row, at)?;
+pub(super) fn value(row: &Row, index: usize, header: &Header) -> Result<Bytes, StoreError> {
+    let value: &[u8] = column(row, index)?;
     if value.len() as u64 != header.value_len {
-        return Err(StoreError::Damaged(format!(
+        return Err(StoreError::Corrupt(format!(
             "a value has {} bytes, not {}",
             value.len(),
             header.value_len
@@ -118,10 +118,10 @@ pub(super) fn value(row: &Row, at: usize, header: &Header) -> Result<Bytes, Stor
 /// The same where the statement may have left it out.
 pub(super) fn value_if_read(
     row: &Row,
-    at: usize,
+    index: usize,
     header: &Header,
 ) -> Result<Option<Bytes>, StoreError> {
-    column::<Option<&[u8]>>(row, at)?.map(|_| value(row, at, header)).transpose()
+    column::<Option<&[u8]>>(row, index)?.map(|_| value(row, index, header)).transpose()
 }
 
 /// A duration as the database counts it.

@@ -13,12 +13,12 @@ use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::{
     config::{Migrate, PostgresConfig},
-    error::{SchemaError, schema_error, told},
+    error::{SchemaError, describe_error, schema_error},
     limits::{
         DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
     },
-    table_lock::{KEEP_VACUUM_OUT, OUTWAIT_VACUUM, begin_alone},
-    target::Reached,
+    table_lock::{LOCK_OUT_VACUUM, OUTWAIT_VACUUM, begin_with_schema_lock},
+    target::EstablishedConnection,
 };
 
 /// Every migration: what was released is never changed, only followed.
@@ -36,7 +36,7 @@ fn runner() -> Result<Runner, SchemaError> {
     Ok(Runner::new(&migrations.map_err(|error| SchemaError::Failed(error.to_string()))?))
 }
 
-pub(super) fn known() -> i32 {
+pub(super) fn supported_version() -> i32 {
     runner().map(|runner| newest(&runner)).unwrap_or_default()
 }
 
@@ -45,12 +45,12 @@ fn newest(runner: &Runner) -> i32 {
 }
 
 /// The schema that the database has; 0 for none.
-pub(super) async fn found(client: &Client) -> Result<i32, SchemaError> {
+pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError> {
     match client
         .query_typed_one("SELECT coalesce(max(version), 0) FROM refinery_schema_history", &[])
         .await
     {
-        Ok(row) => row.try_get(0).map_err(|error| SchemaError::Failed(told(&error))),
+        Ok(row) => row.try_get(0).map_err(|error| SchemaError::Failed(describe_error(&error))),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
         Err(error) => Err(schema_error(&error)),
     }
@@ -59,12 +59,12 @@ pub(super) async fn found(client: &Client) -> Result<i32, SchemaError> {
 /// Connects, and makes sure that the tables are those of this version. Says how many migrations ran.
 pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
     let database = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
-    let Reached { client, driver, .. } =
+    let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(|error| database(&error))?;
-    let driven = tokio::spawn(driver);
+    let driver_task = tokio::spawn(driver);
     let ran =
         ensure(&client, Migrate::Run, Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX)).await;
-    driven.abort();
+    driver_task.abort();
     ran.map_err(|error| database(&error))
 }
 
@@ -76,22 +76,22 @@ pub(super) async fn ensure(
     wait: Duration,
 ) -> Result<usize, SchemaError> {
     let runner = runner()?;
-    let known = newest(&runner);
-    match found(client).await? {
-        same if same == known => return Ok(0),
-        newer if newer > known => return Err(SchemaError::Newer { found: newer, known }),
+    let supported = newest(&runner);
+    match current_version(client).await? {
+        same if same == supported => return Ok(0),
+        newer if newer > supported => return Err(SchemaError::Newer { found: newer, supported }),
         older if migrate == Migrate::Check => {
-            return Err(SchemaError::Older { found: older, known });
+            return Err(SchemaError::Older { found: older, supported });
         }
         _ => {}
     }
     let deadline = Instant::now() + wait;
-    begin_alone(client, deadline).await?;
+    begin_with_schema_lock(client, deadline).await?;
     let ran = run(client, &runner, deadline).await;
     let end = if ran.is_ok() { "COMMIT" } else { "ROLLBACK" };
-    let ended = client.batch_execute(end).await.map_err(|error| schema_error(&error));
+    let end_result = client.batch_execute(end).await.map_err(|error| schema_error(&error));
     let ran = ran?;
-    ended.map(|()| ran)
+    end_result.map(|()| ran)
 }
 
 /// Runs the migrations once the tables are free. Reads that come while a change waits for its table wait behind it: so it never waits for
@@ -101,8 +101,8 @@ async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usiz
     client.batch_execute("SAVEPOINT unchanged").await.map_err(failed)?;
     loop {
         let error = match try_run(client, runner).await {
-            Err(SchemaError::Held(error)) if Instant::now() < deadline => error,
-            ended => return ended,
+            Err(SchemaError::Locked(error)) if Instant::now() < deadline => error,
+            result => return result,
         };
         tracing::debug!(error, "the tables are in use; their change is tried again");
         client.batch_execute("ROLLBACK TO SAVEPOINT unchanged").await.map_err(failed)?;
@@ -114,7 +114,7 @@ async fn try_run(client: &Client, runner: &Runner) -> Result<usize, SchemaError>
     let has_tables = has_tables(client).await.map_err(|error| schema_error(&error))?;
     let limit = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}");
     let first =
-        if has_tables { format!("{OUTWAIT_VACUUM}; {KEEP_VACUUM_OUT}; {limit}") } else { limit };
+        if has_tables { format!("{OUTWAIT_VACUUM}; {LOCK_OUT_VACUUM}; {limit}") } else { limit };
     client.batch_execute(&first).await.map_err(|error| schema_error(&error))?;
     let run = runner.run_async(&mut InTransaction(client)).await;
     let report = run.map_err(|error| match error.kind() {
@@ -153,7 +153,7 @@ impl AsyncTransaction for InTransaction<'_> {
 impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
     async fn query(&mut self, history: &str) -> Result<Vec<Migration>, Error> {
         let rows = self.0.query_typed(history, &[]).await?;
-        let known: Vec<_> = MIGRATIONS
+        let own_migrations: Vec<_> = MIGRATIONS
             .iter()
             .filter_map(|(name, sql)| Migration::unapplied(name, sql).ok())
             .collect();
@@ -161,8 +161,9 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
         for row in rows {
             let (version, name, checksum): (i32, &str, &str) =
                 (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
-            let same = known.iter().find(|known| {
-                known.version() == version && known.checksum().to_string() == checksum
+            let same = own_migrations.iter().find(|own_migrations| {
+                own_migrations.version() == version
+                    && own_migrations.checksum().to_string() == checksum
             });
             // One of the same number without its statements is another one, and refinery refuses it.
             let other = || Migration::unapplied(&format!("V{version}__{name}"), "").ok();

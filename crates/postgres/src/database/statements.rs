@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Error, Statement, types::Type};
 
 pub(super) enum Query {
     Prepared(Statement),
-    Whole(&'static str, Vec<Type>),
+    Unprepared(&'static str, Vec<Type>),
 }
 
 macro_rules! statements {
@@ -30,8 +30,8 @@ macro_rules! statements {
             }
 
             /// The same statements, to be sent whole.
-            fn whole(&self) -> Self {
-                Self { $($name: self.$name.whole(include_str!(concat!("sql/", stringify!($name), ".sql")))),+ }
+            fn to_unprepared(&self) -> Self {
+                Self { $($name: self.$name.to_unprepared(include_str!(concat!("sql/", stringify!($name), ".sql")))),+ }
             }
         }
     };
@@ -47,22 +47,22 @@ statements! {
 impl Statements {
     /// Asks for the types of all statements' parameters. It leaves nothing behind: all of it is one transaction, which one server
     /// process sees from its beginning to its end.
-    pub(super) async fn ask(client: &Client) -> Result<Arc<Self>, Error> {
+    pub(super) async fn describe(client: &Client) -> Result<Arc<Self>, Error> {
         client.batch_execute("BEGIN").await?;
         let prepared = Self::prepare(client).await?;
-        let whole = prepared.whole();
+        let unprepared = prepared.to_unprepared();
         // Each is closed here, before the transaction ends.
         drop(prepared);
         client.batch_execute("COMMIT").await?;
-        Ok(Arc::new(whole))
+        Ok(Arc::new(unprepared))
     }
 }
 
 impl Query {
-    fn whole(&self, sql: &'static str) -> Self {
+    fn to_unprepared(&self, sql: &'static str) -> Self {
         match self {
-            Self::Prepared(statement) => Self::Whole(sql, statement.params().to_vec()),
-            Self::Whole(sql, types) => Self::Whole(sql, types.clone()),
+            Self::Prepared(statement) => Self::Unprepared(sql, statement.params().to_vec()),
+            Self::Unprepared(sql, types) => Self::Unprepared(sql, types.clone()),
         }
     }
 }

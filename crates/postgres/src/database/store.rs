@@ -8,8 +8,8 @@ use std::{
 use async_trait::async_trait;
 use deadpool::managed::PoolError;
 use kvstore_storage::{
-    BackingStore, Capabilities, Checkpoint, Cover, Fence, Held, NodeId, OpenError, Reason, Status,
-    Store, StoreError, StoreState, Turn,
+    BackingStore, CacheWriteGuard, Capabilities, Checkpoint, Fence, FenceOperation, NodeId,
+    OpenError, Reason, Reserved, Status, Store, StoreError, StoreState,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -19,15 +19,15 @@ use parking_lot::Mutex;
 
 use super::{
     config::PostgresConfig,
-    error::{ConnectError, SchemaError, told},
+    error::{ConnectError, SchemaError, describe_error},
     pool::{Lease, Pool, retried},
     read_batches,
     read_queue::ReadQueue,
-    shared::Shared,
-    sweep::{ExpirySweeper, Rounds},
-    time::{StoreTime, TimeSource},
-    tls::refusal,
-    write_queue::Queue,
+    shared::PostgresState,
+    sweep::{ExpirySweeper, SweepState},
+    time::{DatabaseClock, TimeSource},
+    tls::describe_tls_failure,
+    write_queue::WriteQueue,
 };
 use crate::boot_instant::BootInstant;
 
@@ -35,8 +35,8 @@ use crate::boot_instant::BootInstant;
 const READ_ONLY: &str = "the database is read-only (default_transaction_read_only), as hosts make it when its disk is nearly full; make room there, or switch that off";
 
 pub(crate) struct PostgresStore {
-    shared: Arc<Shared>,
-    queue: Queue,
+    shared: Arc<PostgresState>,
+    queue: WriteQueue,
     sweeper: ExpirySweeper,
 }
 
@@ -47,16 +47,16 @@ impl PostgresStore {
         config: PostgresConfig,
         source: TimeSource,
     ) -> Result<Arc<dyn BackingStore>, OpenError> {
-        let time = Arc::new(StoreTime::new(source));
+        let time = Arc::new(DatabaseClock::new(source));
         let (reclaim_every, idempotency_bytes, write_max) =
             (config.reclaim_every, config.idempotency_bytes, config.write_max);
         let (arrival_max, budget) = (config.arrival_max, config.budget.clone());
         let pool = Pool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
-        let mut is_reached = false;
+        let mut is_connected = false;
         match pool.try_get().await {
             Ok(lease) => {
-                refuse_unfit(&lease).await?;
-                is_reached = true;
+                check_privileges_and_encoding(&lease).await?;
+                is_connected = true;
             }
             Err(PoolError::Backend(error)) => {
                 if let Some(fatal) = fatal(&error) {
@@ -66,7 +66,7 @@ impl PostgresStore {
             // Too slow, for now.
             Err(_) => {}
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PostgresState {
             pool,
             time,
             reads: ReadQueue::default(),
@@ -78,18 +78,19 @@ impl PostgresStore {
             contended: Mutex::new(None),
         });
         // Of a new database it is known only now that its revisions begin at 1. Where this fails the first write does it.
-        if is_reached && shared.advance_revisions(Revision(0)).await.is_err() {
+        if is_connected && shared.advance_revisions(Revision(0)).await.is_err() {
             tracing::debug!("the database takes no writes yet");
         }
-        let queue = Queue::start(Arc::clone(&shared), write_max);
-        let sweeper = ExpirySweeper::start(&shared, reclaim_every, Rounds::new(idempotency_bytes));
+        let queue = WriteQueue::start(Arc::clone(&shared), write_max);
+        let sweeper =
+            ExpirySweeper::start(&shared, reclaim_every, SweepState::new(idempotency_bytes));
         Ok(Arc::new(Self { shared, queue, sweeper }))
     }
 
     async fn restore_in_task(
         &self,
         batch: Arc<RestoreBatch>,
-        cover: Option<Box<dyn Cover>>,
+        guard: Option<Box<dyn CacheWriteGuard>>,
     ) -> Result<RestoreOutcome, StoreError> {
         if self.queue.is_stopping() {
             return Err(Reason::ShuttingDown.into());
@@ -98,9 +99,9 @@ impl PostgresStore {
         let (shared, until) =
             (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
         let restoring = tokio::spawn(async move {
-            let restored = shared.restore(&batch, until, cover.as_deref()).await;
-            if let Some(cover) = cover {
-                cover.conclude(&restored);
+            let restored = shared.restore(&batch, until, guard.as_deref()).await;
+            if let Some(guard) = guard {
+                guard.conclude(&restored);
             }
             restored
         });
@@ -109,15 +110,17 @@ impl PostgresStore {
 }
 
 /// A role that may not write would start, say that it is ready, and refuse every write. In most encodings many keys have no form.
-async fn refuse_unfit(lease: &Lease) -> Result<(), OpenError> {
+async fn check_privileges_and_encoding(lease: &Lease) -> Result<(), OpenError> {
     // Where the question fails the database is going away, and every request will find out.
     let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
         return Ok(());
     };
-    let told = |error: tokio_postgres::Error| OpenError::Database(error.to_string());
-    let (role, missing): (String, Vec<String>) =
-        (row.try_get("role").map_err(told)?, row.try_get("missing").map_err(told)?);
-    let encoding: String = row.try_get("server_encoding").map_err(told)?;
+    let to_open_error = |error: tokio_postgres::Error| OpenError::Database(error.to_string());
+    let (role, missing): (String, Vec<String>) = (
+        row.try_get("role").map_err(to_open_error)?,
+        row.try_get("missing").map_err(to_open_error)?,
+    );
+    let encoding: String = row.try_get("server_encoding").map_err(to_open_error)?;
     if !["UTF8", "SQL_ASCII"].contains(&&*encoding) {
         return Err(OpenError::Database(format!(
             "the database has the encoding {encoding}; make one with ENCODING 'UTF8'"
@@ -136,50 +139,50 @@ async fn refuse_unfit(lease: &Lease) -> Result<(), OpenError> {
 fn fatal(error: &ConnectError) -> Option<OpenError> {
     match error {
         ConnectError::Host(_)
-        | ConnectError::Schema(SchemaError::Broken(_) | SchemaError::Held(_)) => None,
+        | ConnectError::Schema(SchemaError::ConnectionLost(_) | SchemaError::Locked(_)) => None,
         ConnectError::Schema(error) => Some(OpenError::Database(error.to_string())),
         ConnectError::Database(error) => {
             use tokio_postgres::error::SqlState;
-            let refused = [
+            let permanent_codes = [
                 SqlState::INVALID_PASSWORD,
                 SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
                 SqlState::INVALID_CATALOG_NAME,
                 SqlState::INSUFFICIENT_PRIVILEGE,
                 SqlState::UNDEFINED_TABLE,
             ];
-            let is_refused = error.code().is_some_and(|code| refused.contains(code));
+            let is_rejected = error.code().is_some_and(|code| permanent_codes.contains(code));
             // It answered, but not as PostgreSQL does: what came can't be parsed, or ends in the middle of a message.
             let io = std::error::Error::source(error)
                 .and_then(|source| source.downcast_ref::<std::io::Error>());
             let is_garbled =
                 io.map_or(!error.is_closed(), |io| io.kind() == std::io::ErrorKind::Other);
             let is_other_protocol = error.code().is_none() && is_garbled;
-            (is_refused || is_other_protocol || refusal(error).is_some())
-                .then(|| OpenError::Database(told(error)))
+            (is_rejected || is_other_protocol || describe_tls_failure(error).is_some())
+                .then(|| OpenError::Database(describe_error(error)))
         }
     }
 }
 
 #[async_trait]
 impl BackingStore for PostgresStore {
-    async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError> {
-        self.shared.fence(node, turn).await
+    async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError> {
+        self.shared.fence(node, operation).await
     }
 
-    async fn write_under(
+    async fn write_guarded(
         &self,
         batch: Arc<WriteBatch>,
-        cover: Box<dyn Cover>,
+        guard: Box<dyn CacheWriteGuard>,
     ) -> Result<Outcome, StoreError> {
-        self.queue.submit(batch, Some(cover)).await
+        self.queue.submit(batch, Some(guard)).await
     }
 
-    async fn restore_under(
+    async fn restore_guarded(
         &self,
         batch: Arc<RestoreBatch>,
-        cover: Box<dyn Cover>,
+        guard: Box<dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, StoreError> {
-        self.restore_in_task(batch, Some(cover)).await
+        self.restore_in_task(batch, Some(guard)).await
     }
 }
 
@@ -201,7 +204,7 @@ impl Store for PostgresStore {
         &self,
         keys: &[Key],
         _: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
         self.shared.read_many(keys).await
     }
 
@@ -209,7 +212,7 @@ impl Store for PostgresStore {
         &self,
         scan: &RangeQuery,
         _: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
+    ) -> Result<Reserved<Page>, StoreError> {
         self.shared.read_range(scan).await
     }
 
@@ -242,7 +245,7 @@ impl Store for PostgresStore {
         let state = if self.queue.is_stopping() {
             StoreState::Stopping
         } else {
-            self.shared.pool.access().state()
+            self.shared.pool.availability().state()
         };
         let problem = (state == StoreState::ReadOnly).then(|| READ_ONLY.to_owned());
         Status {
@@ -259,10 +262,10 @@ impl Store for PostgresStore {
 
     async fn probe(&self) -> Result<Duration, StoreError> {
         let start = Instant::now();
-        let answer = retried!(self.shared, lease => lease.query_one(&lease.statements.clock, &[]));
-        let took = start.elapsed();
-        self.shared.note_writable(&answer?)?;
-        Ok(took)
+        let result = retried!(self.shared, lease => lease.query_one(&lease.statements.clock, &[]));
+        let latency = start.elapsed();
+        self.shared.record_writable(&result?)?;
+        Ok(latency)
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {

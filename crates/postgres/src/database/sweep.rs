@@ -10,24 +10,30 @@ use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 use tokio::task::JoinHandle;
 
 use super::{
-    clock_watch::ClockWatch, limits::TOMBSTONE_SECONDS, pool::retried, rows, shared::Shared,
+    clock_watch::ClockMonitor, limits::TOMBSTONE_SECONDS, pool::retried, rows,
+    shared::PostgresState,
 };
 
 /// Adding up the records reads all of them: once in so many rounds, which is ten minutes.
-const ROUNDS_PER_SUM: u32 = 600;
+const ROUNDS_PER_SIZE_CHECK: u32 = 600;
 
 /// What one round leaves to the next.
-pub(super) struct Rounds {
-    clock: ClockWatch,
+pub(super) struct SweepState {
+    clock: ClockMonitor,
     idempotency_bytes: u64,
-    until_sum: u32,
+    rounds_until_size_check: u32,
     /// Records of this stamp and before are more than are kept.
-    over: i64,
+    size_cutoff: i64,
 }
 
-impl Rounds {
+impl SweepState {
     pub(super) fn new(idempotency_bytes: u64) -> Self {
-        Self { clock: ClockWatch::default(), idempotency_bytes, until_sum: 0, over: i64::MIN }
+        Self {
+            clock: ClockMonitor::default(),
+            idempotency_bytes,
+            rounds_until_size_check: 0,
+            size_cutoff: i64::MIN,
+        }
     }
 }
 
@@ -35,7 +41,11 @@ impl Rounds {
 pub(super) struct ExpirySweeper(Option<JoinHandle<()>>);
 
 impl ExpirySweeper {
-    pub(super) fn start(shared: &Arc<Shared>, every: Option<Duration>, mut rounds: Rounds) -> Self {
+    pub(super) fn start(
+        shared: &Arc<PostgresState>,
+        every: Option<Duration>,
+        mut state: SweepState,
+    ) -> Self {
         let shared = Arc::downgrade(shared);
         Self(every.map(|every| {
             tokio::spawn(async move {
@@ -44,8 +54,8 @@ impl ExpirySweeper {
                 loop {
                     ticks.tick().await;
                     let Some(shared) = shared.upgrade() else { return };
-                    match shared.sweep(&mut rounds).await {
-                        Ok(reclaimed) => metrics::reclaimed(reclaimed),
+                    match shared.sweep(&mut state).await {
+                        Ok(reclaimed) => metrics::record_reclaimed(reclaimed),
                         // The next round will do it; whoever needs the database says that it is away.
                         Err(error) => tracing::debug!(%error, "expired entries were not reclaimed"),
                     }
@@ -67,24 +77,28 @@ impl Drop for ExpirySweeper {
     }
 }
 
-impl Shared {
+impl PostgresState {
     /// One round, within its limits. Says how many entries were reclaimed.
-    async fn sweep(&self, rounds: &mut Rounds) -> Result<usize, StoreError> {
+    async fn sweep(&self, state: &mut SweepState) -> Result<usize, StoreError> {
         self.pool.trim();
         let clock = retried!(self, lease => lease.query_one(&lease.statements.clock, &[]))?;
         let now = self.time.read(&clock, 0)?;
-        rounds.clock.look(rows::column(&clock, 0)?, now.saved);
+        state.clock.observe(rows::column(&clock, 0)?, now.saved);
         let now = now.at;
-        self.note_writable(&clock)?;
-        if self.pool.access().is_read_only() {
+        self.record_writable(&clock)?;
+        if self.pool.availability().is_read_only() {
             return Ok(0);
         }
         let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
         let due = retried!(self, lease => lease.query(&lease.statements.due, &[&now.as_micros(), &limit]))?;
         let (mut expired, mut tombstones) = (Vec::new(), Vec::new());
         for row in &due {
-            let named = (rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
-            if rows::column(row, 2)? { tombstones.push(named) } else { expired.push(named) }
+            let key_and_revision = (rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
+            if rows::column(row, 2)? {
+                tombstones.push(key_and_revision)
+            } else {
+                expired.push(key_and_revision)
+            }
         }
         // In the order in which writers lock them.
         expired.sort_unstable();
@@ -92,31 +106,35 @@ impl Shared {
         if !expired.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
             let until = now.plus_seconds(TOMBSTONE_SECONDS).as_micros();
-            retried!(self, lease => lease.limited(lease.execute(&lease.statements.bury, &[&keys, &revisions, &until])))?;
+            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.bury, &[&keys, &revisions, &until])))?;
         }
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
-            retried!(self, lease => lease.limited(lease.execute(&lease.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
+            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
         }
-        self.forget_requests(now, rounds).await?;
+        self.prune_idempotency_records(now, state).await?;
         Ok(expired.len())
     }
 
     /// Removes idempotency records that have ended or are too many.
-    async fn forget_requests(&self, now: Timestamp, rounds: &mut Rounds) -> Result<(), StoreError> {
-        if rounds.until_sum == 0 {
+    async fn prune_idempotency_records(
+        &self,
+        now: Timestamp,
+        state: &mut SweepState,
+    ) -> Result<(), StoreError> {
+        if state.rounds_until_size_check == 0 {
             // Also where it fails: it must not be tried each round.
-            rounds.until_sum = ROUNDS_PER_SUM;
-            let kept = rows::bigint(rounds.idempotency_bytes);
-            let over = retried!(self, lease => lease.query_one(&lease.statements.requests_over, &[&kept]))?;
-            rounds.over = rows::column::<Option<i64>>(&over, 0)?.unwrap_or(i64::MIN);
+            state.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
+            let size_limit = rows::bigint(state.idempotency_bytes);
+            let row = retried!(self, lease => lease.query_one(&lease.statements.requests_over, &[&size_limit]))?;
+            state.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
         }
-        rounds.until_sum -= 1;
-        let ended = now
+        state.rounds_until_size_check -= 1;
+        let cutoff = now
             .as_micros()
             .saturating_sub(rows::bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
-            .max(rounds.over);
+            .max(state.size_cutoff);
         let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
-        retried!(self, lease => lease.limited(lease.execute(&lease.statements.remove_requests, &[&ended, &limit]))).map(drop)
+        retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove_requests, &[&cutoff, &limit]))).map(drop)
     }
 }

@@ -1,8 +1,9 @@
-//! `Target`: where the database is, and the one way to connect to it.
+//! `ConnectTarget`: where the database is, and the one way to connect to it.
 //!
-//! Of several hosts one is looked for that takes writes: first the one that answered last, then the others in their order. Each has a
-//! time limit over name, TCP, TLS and login, as with libpq, so one that hangs does not hide the next. A standby is passed over. A primary
-//! that is read-only is taken where no host takes writes.
+//! Of several hosts one is looked for that takes writes: first the one that answered last, then the
+//! others in their order. Each has a time limit over name, TCP, TLS and login, as with libpq, so
+//! one that hangs does not hide the next. A standby is passed over. A primary that is read-only is
+//! taken where no host takes writes.
 
 use std::{
     io,
@@ -22,17 +23,18 @@ use tokio_postgres::{
 use super::{
     error::ConnectError,
     limits::{DATABASE_CONNECT_MS_MAX, DATABASE_HOST_MS_MAX},
-    tls::{SYSTEM, SslMode, Stream, Tls, connector, refusal},
+    tls::{SYSTEM, SslMode, Stream, Tls, connector, describe_tls_failure},
 };
 
 /// The connection that a client's requests go over.
 pub(super) type Driver = Connection<Socket, Stream>;
 
 /// Asks whether a server is a standby, and whether it takes writes.
-const ACCESS: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')";
+const QUERY_SERVER_ROLE: &str =
+    "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')";
 
 /// A connection that was made.
-pub(super) struct Reached {
+pub(super) struct EstablishedConnection {
     pub(super) client: Client,
     pub(super) driver: Driver,
     /// Whether the server is a primary that takes no writes.
@@ -40,32 +42,32 @@ pub(super) struct Reached {
 }
 
 #[derive(Clone)]
-pub(super) struct Target {
+pub(super) struct ConnectTarget {
     pub(super) config: Config,
     /// One for all hosts, or one for each.
     ports: Vec<u16>,
     pub(super) tls: Tls,
     mode: SslMode,
-    first: Arc<Mutex<First>>,
+    preference: Arc<Mutex<HostPreference>>,
 }
 
 /// With which host the next attempt begins.
 #[derive(Debug, Clone, Copy, Default)]
-struct First {
+struct HostPreference {
     /// The host that answered last, with the address that its name led to.
-    answered: Option<(usize, Option<IpAddr>)>,
+    last_successful: Option<(usize, Option<IpAddr>)>,
     /// Where none has: the one after the last that was tried. An attempt may be given up before it came to the others.
     next: usize,
 }
 
 /// The address may hold a password.
-impl std::fmt::Debug for Target {
+impl std::fmt::Debug for ConnectTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target").field("mode", &self.mode).finish_non_exhaustive()
     }
 }
 
-impl Target {
+impl ConnectTarget {
     /// An address with what is asked of TLS.
     ///
     /// # Errors
@@ -105,7 +107,7 @@ impl Target {
         {
             mode = SslMode::Disable;
         }
-        Ok(Self { tls: connector(mode, roots)?, config, ports, mode, first: Arc::default() })
+        Ok(Self { tls: connector(mode, roots)?, config, ports, mode, preference: Arc::default() })
     }
 
     /// How long connecting may take, with what follows it.
@@ -132,13 +134,13 @@ impl Target {
             .min(Duration::from_millis(DATABASE_CONNECT_MS_MAX))
     }
 
-    pub(super) async fn connect(&self) -> Result<Reached, ConnectError> {
+    pub(super) async fn connect(&self) -> Result<EstablishedConnection, ConnectError> {
         let (mut read_only, mut failure) = (None, None);
         for host in self.order() {
-            self.first.lock().next = host + 1;
+            self.preference.lock().next = host + 1;
             match self.connect_host(host).await {
-                Ok(reached) if !reached.is_read_only => return Ok(reached),
-                Ok(reached) => read_only = read_only.or(Some(reached)),
+                Ok(connection) if !connection.is_read_only => return Ok(connection),
+                Ok(connection) => read_only = read_only.or(Some(connection)),
                 Err(error) => failure = Some(error),
             }
         }
@@ -148,36 +150,45 @@ impl Target {
 
     /// The hosts, in the order in which they are tried.
     fn order(&self) -> Vec<usize> {
-        let (hosts, first) = (self.hosts().max(1), *self.first.lock());
+        let (hosts, preference) = (self.hosts().max(1), *self.preference.lock());
         let is_random = self.config.get_load_balance_hosts() == LoadBalanceHosts::Random;
-        let answered = first.answered.map(|(host, _)| host).filter(|_| !is_random);
+        let last_successful =
+            preference.last_successful.map(|(host, _)| host).filter(|_| !is_random);
         let start =
-            if is_random { getrandom::u32().unwrap_or_default() as usize } else { first.next };
+            if is_random { getrandom::u32().unwrap_or_default() as usize } else { preference.next };
         let others = (0..hosts)
-            .map(|place| start.wrapping_add(place) % hosts)
-            .filter(|host| Some(*host) != answered);
-        answered.into_iter().chain(others).collect()
+            .map(|offset| start.wrapping_add(offset) % hosts)
+            .filter(|host| Some(*host) != last_successful);
+        last_successful.into_iter().chain(others).collect()
     }
 
-    async fn connect_host(&self, host: usize) -> Result<Reached, ConnectError> {
-        let answered = self.first.lock().answered.filter(|(answered, _)| *answered == host);
+    async fn connect_host(&self, host: usize) -> Result<EstablishedConnection, ConnectError> {
+        let last_successful = self
+            .preference
+            .lock()
+            .last_successful
+            .filter(|(last_successful, _)| *last_successful == host);
         let mut failure = None;
-        for address in self.addresses(host, answered.and_then(|(_, address)| address)).await? {
+        for address in
+            self.addresses(host, last_successful.and_then(|(_, address)| address)).await?
+        {
             let attempt = timeout(self.host_max(), self.connect_to(host, address)).await;
             match attempt.unwrap_or_else(|_| {
                 Err(ConnectError::Host(format!("{} does not answer in time", self.name(host))))
             }) {
-                Ok(reached) => {
-                    self.first.lock().answered = Some((host, address));
-                    return Ok(reached);
+                Ok(connection) => {
+                    self.preference.lock().last_successful = Some((host, address));
+                    return Ok(connection);
                 }
                 // What a server said tells more than an address that nobody listens at.
-                Err(error) => failure = failure.filter(ConnectError::is_said).or(Some(error)),
+                Err(error) => {
+                    failure = failure.filter(ConnectError::is_from_server).or(Some(error))
+                }
             }
         }
-        let mut first = self.first.lock();
-        if first.answered.is_some_and(|(answered, _)| answered == host) {
-            first.answered = None;
+        let mut preference = self.preference.lock();
+        if preference.last_successful.is_some_and(|(last_successful, _)| last_successful == host) {
+            preference.last_successful = None;
         }
         Err(failure
             .unwrap_or_else(|| ConnectError::Host(format!("{} has no address", self.name(host)))))
@@ -187,7 +198,7 @@ impl Target {
     async fn addresses(
         &self,
         host: usize,
-        first: Option<IpAddr>,
+        preferred: Option<IpAddr>,
     ) -> Result<Vec<Option<IpAddr>>, ConnectError> {
         if let Some(address) = self.config.get_hostaddrs().get(host) {
             return Ok(vec![Some(*address)]);
@@ -206,7 +217,7 @@ impl Target {
             .map(|found: SocketAddr| Some(found.ip()))
             .collect();
         addresses.dedup();
-        addresses.sort_by_key(|address| first.is_none() || *address != first);
+        addresses.sort_by_key(|address| preferred.is_none() || *address != preferred);
         Ok(addresses)
     }
 
@@ -215,30 +226,29 @@ impl Target {
         &self,
         host: usize,
         address: Option<IpAddr>,
-    ) -> Result<Reached, ConnectError> {
-        let (first, otherwise) = self.mode.attempts();
-        let connected = self.one(host, address, first).connect(self.tls.clone()).await;
-        let (client, mut driver) = match (connected, otherwise) {
-            (Err(error), Some(otherwise)) if is_refused_for_tls(&error) => {
-                let connected =
-                    self.one(host, address, otherwise).connect(self.tls.clone()).await?;
-                if otherwise == Asked::Disable {
-                    report_plain(&error);
+    ) -> Result<EstablishedConnection, ConnectError> {
+        let (initial, fallback) = self.mode.attempts();
+        let connected = self.one(host, address, initial).connect(self.tls.clone()).await;
+        let (client, mut driver) = match (connected, fallback) {
+            (Err(error), Some(fallback)) if should_try_tls_fallback(&error) => {
+                let connected = self.one(host, address, fallback).connect(self.tls.clone()).await?;
+                if fallback == Asked::Disable {
+                    warn_unencrypted(&error);
                 }
                 connected
             }
             (connected, _) => connected?,
         };
-        let asked = client.simple_query(ACCESS);
-        let answer = tokio::select! {
+        let query = client.simple_query(QUERY_SERVER_ROLE);
+        let messages = tokio::select! {
             biased;
-            answer = asked => answer?,
-            ended = &mut driver => {
-                ended?;
+            messages = query => messages?,
+            result = &mut driver => {
+                result?;
                 return Err(ConnectError::Host(format!("{} closed the connection", self.name(host))));
             }
         };
-        let row = answer.iter().find_map(|message| {
+        let row = messages.iter().find_map(|message| {
             if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None }
         });
         let is = |column, value| row.is_some_and(|row| row.get(column) == Some(value));
@@ -248,7 +258,7 @@ impl Target {
                 self.name(host)
             )));
         }
-        Ok(Reached { client, driver, is_read_only: is(1, "on") })
+        Ok(EstablishedConnection { client, driver, is_read_only: is(1, "on") })
     }
 
     /// The settings for one address alone.
@@ -256,7 +266,7 @@ impl Target {
         let (all, mut one) = (&self.config, Config::new());
         match all.get_hosts().get(host) {
             Some(Host::Tcp(name)) => one.host(name),
-            Some(Host::Unix(folder)) => one.host_path(folder),
+            Some(Host::Unix(socket_dir)) => one.host_path(socket_dir),
             None => &mut one,
         };
         if let Some(address) = address {
@@ -285,7 +295,7 @@ impl Target {
     fn name(&self, host: usize) -> String {
         match (self.config.get_hosts().get(host), self.config.get_hostaddrs().get(host)) {
             (Some(Host::Tcp(name)), _) => name.clone(),
-            (Some(Host::Unix(folder)), _) => folder.display().to_string(),
+            (Some(Host::Unix(socket_dir)), _) => socket_dir.display().to_string(),
             (None, Some(address)) => address.to_string(),
             (None, None) => "the host".into(),
         }
@@ -293,14 +303,15 @@ impl Target {
 }
 
 /// Whether a server may take the other kind of connection: TLS can't be had, or none of its rules is for this kind.
-fn is_refused_for_tls(error: &Error) -> bool {
-    refusal(error).is_some() || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+fn should_try_tls_fallback(error: &Error) -> bool {
+    describe_tls_failure(error).is_some()
+        || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
 }
 
-fn report_plain(error: &Error) {
+fn warn_unencrypted(error: &Error) {
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
-        let reason = super::error::told(error);
+        let reason = super::error::describe_error(error);
         tracing::warn!(reason, "connections to the database are not encrypted, though it has TLS; sslmode=require forbids that");
     });
 }

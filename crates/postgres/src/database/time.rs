@@ -25,42 +25,42 @@ pub(crate) enum TimeSource {
 
 /// Store time at a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Now {
+pub(super) struct ClockReading {
     pub(super) at: Timestamp,
     /// What had expired by then is absent for good.
     pub(super) saved: Timestamp,
 }
 
 /// Store time, with the saved time as far as this node knows it.
-pub(super) struct StoreTime {
+pub(super) struct DatabaseClock {
     source: TimeSource,
     saved: AtomicI64,
     pub(super) saving: tokio::sync::Mutex<()>,
 }
 
-impl StoreTime {
+impl DatabaseClock {
     pub(super) fn new(source: TimeSource) -> Self {
         Self { source, saved: AtomicI64::new(0), saving: tokio::sync::Mutex::default() }
     }
 
     /// The time of a statement that read this from the database's clock, in microseconds.
-    pub(super) fn at(&self, database: i64) -> Now {
+    pub(super) fn at(&self, database: i64) -> ClockReading {
         let clock = match &self.source {
             TimeSource::Database => Timestamp::from_micros(database),
             TimeSource::Injected(clock) => clock.now(),
         };
         let saved = self.saved();
-        Now { at: clock.max(saved), saved }
+        ClockReading { at: clock.max(saved), saved }
     }
 
     /// The time of a statement that read the clock into this column, and the saved time into the next.
-    pub(super) fn read(&self, row: &Row, column: usize) -> Result<Now, StoreError> {
-        self.reach(rows::column(row, column + 1)?);
+    pub(super) fn read(&self, row: &Row, column: usize) -> Result<ClockReading, StoreError> {
+        self.observe_saved(rows::column(row, column + 1)?);
         Ok(self.at(rows::column(row, column)?))
     }
 
     /// Takes note of a time that was saved.
-    pub(super) fn reach(&self, micros: i64) {
+    pub(super) fn observe_saved(&self, micros: i64) {
         self.saved.fetch_max(micros, Ordering::AcqRel);
     }
 

@@ -93,8 +93,8 @@ fn trusted(
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<WebPkiServerVerifier>, String> {
     let roots: RootCertStore = match roots {
-        None | Some(SYSTEM) => tls::roots_of_system(),
-        Some(path) => tls::roots_of_file(Path::new(path)),
+        None | Some(SYSTEM) => tls::load_system_roots(),
+        Some(path) => tls::load_roots_from_file(Path::new(path)),
     }
     .map_err(|reason| format!("{reason} (sslrootcert)"))?;
     let verifier =
@@ -103,10 +103,10 @@ fn trusted(
 }
 
 /// Says in a sentence why there is no TLS, where that is why there is no connection. It does not heal by itself.
-pub(super) fn refusal(error: &tokio_postgres::Error) -> Option<String> {
+pub(super) fn describe_tls_failure(error: &tokio_postgres::Error) -> Option<String> {
     let cause = error.source()?;
-    if let Some(fault) = tls::fault(cause) {
-        return Some(tls::told(fault, "the database", "sslrootcert"));
+    if let Some(tls_error) = tls::tls_error(cause) {
+        return Some(tls::explain_error(tls_error, "the database", "sslrootcert"));
     }
     // The library has no kinds for these.
     match cause.to_string().as_str() {

@@ -3,165 +3,171 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{Cover, Reason, StoreError};
+use kvstore_storage::{CacheWriteGuard, Reason, StoreError};
 use kvstore_types::{Outcome, WriteBatch};
 use tokio::sync::oneshot;
 
 use super::{
-    commit::Hold,
-    error::Failure,
-    limits::{DATABASE_ATTEMPTS_MAX, DATABASE_LIGHT_ITEMS_MAX, DATABASE_LONE_ATTEMPTS_MAX},
-    plan::Plan,
-    pool::leave,
-    shared::Shared,
+    commit::LockMode,
+    error::AttemptFailure,
+    limits::{DATABASE_ATTEMPTS_MAX, DATABASE_LIGHT_ITEMS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
+    plan::CommitPlan,
+    pool::roll_back,
+    shared::PostgresState,
 };
 use crate::boot_instant::BootInstant;
 
-pub(super) type Written = Result<Outcome, StoreError>;
+pub(super) type BatchResult = Result<Outcome, StoreError>;
 
 /// A batch whose turn has come, and who waits for it.
-pub(super) struct Member {
+pub(super) struct GroupedBatch {
     pub(super) batch: Arc<WriteBatch>,
-    pub(super) reply: oneshot::Sender<Written>,
+    pub(super) reply: oneshot::Sender<BatchResult>,
     /// After this it must not be written any more: others may have gone on without it.
-    pub(super) until: BootInstant,
+    pub(super) deadline: BootInstant,
     /// What keeps a cache true meanwhile, where there is one.
-    pub(super) cover: Option<Box<dyn Cover>>,
+    pub(super) guard: Option<Box<dyn CacheWriteGuard>>,
 }
 
-impl Member {
+impl GroupedBatch {
     /// Whether nobody counts with it any more.
-    pub(super) fn is_late(&self) -> bool {
-        self.reply.is_closed() || self.until < BootInstant::now()
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.reply.is_closed() || self.deadline < BootInstant::now()
     }
 
     /// Whether its cover, if it has one, is still one on this run of the server.
-    pub(super) fn holds(&self, server: u64) -> bool {
-        self.cover.as_ref().is_none_or(|cover| cover.holds(server))
+    pub(super) fn is_guard_valid(&self, server: u64) -> bool {
+        self.guard.as_ref().is_none_or(|guard| guard.is_valid_for(server))
     }
 
     /// Tells what became of it: to the cover too, since the caller may have gone away.
-    pub(super) fn answer(self, written: Written) {
-        if let Some(cover) = self.cover {
-            cover.conclude(&written);
+    pub(super) fn complete(self, result: BatchResult) {
+        if let Some(guard) = self.guard {
+            guard.conclude(&result);
         }
-        let _ = self.reply.send(written);
+        let _ = self.reply.send(result);
     }
 }
 
-pub(super) async fn write(shared: &Shared, group: Vec<Member>) {
-    let mut left = group;
-    while !left.is_empty() {
-        left = round(shared, left).await;
+pub(super) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
+    let mut remaining = group;
+    while !remaining.is_empty() {
+        remaining = round(shared, remaining).await;
     }
 }
 
 /// Gives the members that were left for the next round; of one round at least the first is answered.
-async fn round(shared: &Shared, mut group: Vec<Member>) -> Vec<Member> {
+async fn round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
     // Whoever is left of several is written alone after that.
-    let is_lone = group.len() == 1;
-    let attempts = if is_lone { DATABASE_LONE_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
+    let is_single = group.len() == 1;
+    let attempts =
+        if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
     let mut last = None;
-    for number in 0..attempts {
-        group = in_time(shared, group);
+    for attempt_number in 0..attempts {
+        group = still_writable(shared, group);
         if group.is_empty() {
             return group;
         }
-        match attempt(shared, &group, hold(&group, number)).await {
-            Ok(outcomes) => return answer(group, outcomes),
-            Err(Failure::Again(error)) => last = Some(error),
-            Err(Failure::Refused(error)) => {
+        match attempt(shared, &group, lock_mode(&group, attempt_number)).await {
+            Ok(outcomes) => return deliver_outcomes(group, outcomes),
+            Err(AttemptFailure::Retryable(error)) => last = Some(error),
+            Err(AttemptFailure::Rejected(error)) => {
                 last = Some(error);
                 break;
             }
-            Err(Failure::Final(error)) => {
-                refuse(group, &error);
+            Err(AttemptFailure::Final(error)) => {
+                fail_all(group, &error);
                 return Vec::new();
             }
         }
     }
-    if !is_lone {
-        for member in group {
-            Box::pin(write(shared, vec![member])).await;
+    if !is_single {
+        for pending in group {
+            Box::pin(write(shared, vec![pending])).await;
         }
     } else if let Some(error) = last {
-        refuse(group, &error);
+        fail_all(group, &error);
     }
     Vec::new()
 }
 
 /// Those that may still be written; the others are told that they were not. A write must not take effect long after its caller was told
 /// that the outcome is unknown: by then the caller has looked, and gone on.
-fn in_time(shared: &Shared, group: Vec<Member>) -> Vec<Member> {
+fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
     let server = shared.server();
-    let (in_time, late): (Vec<_>, Vec<_>) =
-        group.into_iter().partition(|member| !member.is_late() && member.holds(server));
-    let (late, uncovered): (Vec<_>, Vec<_>) = late.into_iter().partition(Member::is_late);
-    refuse(late, &too_late());
-    refuse(
-        uncovered,
+    let (still_writable, late): (Vec<_>, Vec<_>) = group
+        .into_iter()
+        .partition(|pending| !pending.is_abandoned() && pending.is_guard_valid(server));
+    let (late, unguarded): (Vec<_>, Vec<_>) =
+        late.into_iter().partition(GroupedBatch::is_abandoned);
+    fail_all(late, &too_late());
+    fail_all(
+        unguarded,
         &Reason::DatabaseUnavailable
             .caused_by("the database was restarted or failed over before the write was made"),
     );
-    in_time
+    still_writable
 }
 
 fn too_late() -> StoreError {
     Reason::DatabaseBusy.into()
 }
 
-fn answer(group: Vec<Member>, outcomes: Vec<Option<Outcome>>) -> Vec<Member> {
-    let mut left = Vec::new();
-    for (member, outcome) in group.into_iter().zip(outcomes) {
+fn deliver_outcomes(group: Vec<GroupedBatch>, outcomes: Vec<Option<Outcome>>) -> Vec<GroupedBatch> {
+    let mut remaining = Vec::new();
+    for (pending, outcome) in group.into_iter().zip(outcomes) {
         match outcome {
-            Some(outcome) => member.answer(Ok(outcome)),
-            None => left.push(member),
+            Some(outcome) => pending.complete(Ok(outcome)),
+            None => remaining.push(pending),
         }
     }
-    left
+    remaining
 }
 
-fn refuse(group: Vec<Member>, error: &StoreError) {
-    for member in group {
-        member.answer(Err(error.clone()));
+fn fail_all(group: Vec<GroupedBatch>, error: &StoreError) {
+    for pending in group {
+        pending.complete(Err(error.clone()));
     }
 }
 
 /// A batch that was too late several times holds its rows: where another node's round trips are shorter, it would be too late for ever.
-fn hold(group: &[Member], number: u32) -> Hold {
+fn lock_mode(group: &[GroupedBatch], attempt_number: u32) -> LockMode {
     match group {
-        [lone]
-            if number >= DATABASE_ATTEMPTS_MAX
-                && lone.batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX =>
+        [single]
+            if attempt_number >= DATABASE_ATTEMPTS_MAX
+                && single.batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX =>
         {
-            Hold::Rows
+            LockMode::Rows
         }
-        _ => Hold::Nothing,
+        _ => LockMode::Optimistic,
     }
 }
 
 async fn attempt(
-    shared: &Shared,
-    group: &[Member],
-    hold: Hold,
-) -> Result<Vec<Option<Outcome>>, Failure> {
-    let batches: Vec<&WriteBatch> = group.iter().map(|member| &*member.batch).collect();
-    let (lease, snapshot) = shared.snapshot(&batches, hold).await?;
-    if group.iter().any(|member| member.is_late() || !member.holds(snapshot.server)) {
-        if lease.is_begun() {
-            leave(lease).await;
+    shared: &PostgresState,
+    group: &[GroupedBatch],
+    lock_mode: LockMode,
+) -> Result<Vec<Option<Outcome>>, AttemptFailure> {
+    let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
+    let (lease, snapshot) = shared.snapshot(&batches, lock_mode).await?;
+    if group
+        .iter()
+        .any(|pending| pending.is_abandoned() || !pending.is_guard_valid(snapshot.server))
+    {
+        if lease.in_transaction() {
+            roll_back(lease).await;
         }
-        return Err(Failure::Again(too_late()));
+        return Err(AttemptFailure::Retryable(too_late()));
     }
-    let plan = Plan::new(batches.into_iter(), &snapshot);
+    let plan = CommitPlan::new(batches.into_iter(), &snapshot);
     if !plan.is_empty() {
-        group.iter().filter_map(|member| member.cover.as_ref()).for_each(|cover| cover.begin());
+        group.iter().filter_map(|pending| pending.guard.as_ref()).for_each(|guard| guard.begin());
         shared.commit(lease, &plan, &snapshot).await?;
-    } else if lease.is_begun() {
-        leave(lease).await;
+    } else if lease.in_transaction() {
+        roll_back(lease).await;
     }
     if let Some(applied) = plan.applied {
-        shared.note_applied(applied);
+        shared.record_applied(applied);
     }
     Ok(plan.outcomes)
 }

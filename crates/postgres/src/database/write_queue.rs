@@ -14,7 +14,7 @@ use std::{
 
 use foldhash::{HashSet, HashSetExt};
 use kvstore_storage::{
-    Cover, Reason, StoreError,
+    CacheWriteGuard, Reason, StoreError,
     limits::{
         COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX,
         QUEUE_WAIT_MS_MAX,
@@ -32,10 +32,10 @@ use tokio::{
 use super::{
     limits::{
         DATABASE_CLOSE_MS_MAX, DATABASE_GROUPS_MAX, DATABASE_LIGHT_GROUPS_MAX,
-        DATABASE_LIGHT_ITEMS_MAX, DATABASE_QUEUE_LOOK_MAX,
+        DATABASE_LIGHT_ITEMS_MAX, DATABASE_QUEUE_SCAN_MAX,
     },
-    shared::Shared,
-    write_group::{self, Member, Written},
+    shared::PostgresState,
+    write_group::{self, BatchResult, GroupedBatch},
 };
 use crate::{
     boot_instant::BootInstant,
@@ -43,19 +43,19 @@ use crate::{
 };
 
 /// How often the queue is looked through for batches that were given up.
-const GIVEN_UP_LOOK: Duration = Duration::from_millis(100);
+const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-struct Pending {
-    member: Member,
+struct QueuedBatch {
+    write: GroupedBatch,
     weight: usize,
     claim: Arc<Claim>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-pub(super) struct Queue {
-    jobs: mpsc::UnboundedSender<Pending>,
+pub(super) struct WriteQueue {
+    jobs: mpsc::UnboundedSender<QueuedBatch>,
     /// As many as may wait.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     is_stopping: AtomicBool,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     worker: tokio::sync::Mutex<Option<JoinHandle<()>>>,
@@ -63,23 +63,23 @@ pub(super) struct Queue {
     metrics: CommitterMetrics,
 }
 
-impl Queue {
-    pub(super) fn start(shared: Arc<Shared>, write_max: Duration) -> Self {
+impl WriteQueue {
+    pub(super) fn start(shared: Arc<PostgresState>, write_max: Duration) -> Self {
         let (jobs, received) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel();
         let metrics = CommitterMetrics::default();
-        let worker = Worker {
+        let worker = WriteQueueWorker {
             shared,
             jobs: received,
             waiting: VecDeque::new(),
-            busy: Names::default(),
+            busy: KeySet::default(),
             running: JoinSet::new(),
-            held: HashMap::new(),
+            in_flight: HashMap::new(),
             metrics: metrics.clone(),
         };
         Self {
             jobs,
-            places: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
+            permits: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
             is_stopping: AtomicBool::new(false),
             stop: Mutex::new(Some(stop)),
             worker: tokio::sync::Mutex::new(Some(tokio::spawn(worker.run(stopped)))),
@@ -92,26 +92,31 @@ impl Queue {
     pub(super) async fn submit(
         &self,
         batch: Arc<WriteBatch>,
-        cover: Option<Box<dyn Cover>>,
-    ) -> Written {
+        guard: Option<Box<dyn CacheWriteGuard>>,
+    ) -> BatchResult {
         if self.is_stopping() {
             return Err(Reason::ShuttingDown.into());
         }
-        let place =
-            Arc::clone(&self.places).try_acquire_owned().map_err(|_| Reason::WriteQueueFull)?;
+        let permit =
+            Arc::clone(&self.permits).try_acquire_owned().map_err(|_| Reason::WriteQueueFull)?;
         let claim = Arc::new(Claim::default());
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let weight = batch.weight();
-        let pending = Pending {
-            member: Member { batch, reply, until: BootInstant::now().after(self.write_max), cover },
+        let pending = QueuedBatch {
+            write: GroupedBatch {
+                batch,
+                reply,
+                deadline: BootInstant::now().after(self.write_max),
+                guard,
+            },
             weight,
             claim: Arc::clone(&claim),
-            _place: place,
+            _permit: permit,
         };
         self.jobs.send(pending).map_err(|_| Reason::ShuttingDown)?;
-        self.metrics.queued(1.0);
+        self.metrics.adjust_queue_len(1.0);
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
-        wait(answer, &withdraw.claim).await
+        wait(receiver, &withdraw.claim).await
     }
 
     pub(super) const fn write_max(&self) -> Duration {
@@ -137,14 +142,14 @@ impl Queue {
     }
 }
 
-async fn wait(mut answer: oneshot::Receiver<Written>, claim: &Claim) -> Written {
-    match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut answer).await {
-        Ok(answered) => return answered.unwrap_or_else(|_| Err(gone(claim))),
+async fn wait(mut receiver: oneshot::Receiver<BatchResult>, claim: &Claim) -> BatchResult {
+    match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut receiver).await {
+        Ok(result) => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
         Err(_) if claim.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
         Err(_) => {}
     }
-    match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), answer).await {
-        Ok(answered) => answered.unwrap_or_else(|_| Err(gone(claim))),
+    match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), receiver).await {
+        Ok(result) => result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
         Err(_) => {
             Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not answer in time"))
         }
@@ -152,7 +157,7 @@ async fn wait(mut answer: oneshot::Receiver<Written>, claim: &Claim) -> Written 
 }
 
 /// What is left to say where nobody answers any more.
-fn gone(claim: &Claim) -> StoreError {
+fn channel_closed_error(claim: &Claim) -> StoreError {
     if claim.is_taken() {
         Reason::StoreFailed.outcome_unknown("the task that wrote it ended")
     } else {
@@ -162,20 +167,20 @@ fn gone(claim: &Claim) -> StoreError {
 
 /// What batches may share: keys, and idempotency keys.
 #[derive(Default)]
-struct Names {
+struct KeySet {
     keys: HashSet<Key>,
-    requests: HashSet<IdempotencyKey>,
+    idempotency_keys: HashSet<IdempotencyKey>,
 }
 
-impl Names {
+impl KeySet {
     fn has_any_of(&self, batch: &WriteBatch) -> bool {
         batch.items().iter().any(|item| self.keys.contains(&item.key))
-            || batch.idempotency().is_some_and(|(key, _)| self.requests.contains(key))
+            || batch.idempotency().is_some_and(|(key, _)| self.idempotency_keys.contains(key))
     }
 
     fn add(&mut self, batch: &WriteBatch) {
         self.keys.extend(batch.items().iter().map(|item| item.key.clone()));
-        self.requests.extend(batch.idempotency().map(|(key, _)| key.clone()));
+        self.idempotency_keys.extend(batch.idempotency().map(|(key, _)| key.clone()));
     }
 
     fn remove(&mut self, batch: &WriteBatch) {
@@ -183,28 +188,28 @@ impl Names {
             self.keys.remove(&item.key);
         }
         if let Some((key, _)) = batch.idempotency() {
-            self.requests.remove(key);
+            self.idempotency_keys.remove(key);
         }
     }
 }
 
 /// The task's side.
-struct Worker {
-    shared: Arc<Shared>,
-    jobs: mpsc::UnboundedReceiver<Pending>,
-    waiting: VecDeque<Pending>,
-    busy: Names,
+struct WriteQueueWorker {
+    shared: Arc<PostgresState>,
+    jobs: mpsc::UnboundedReceiver<QueuedBatch>,
+    waiting: VecDeque<QueuedBatch>,
+    busy: KeySet,
     running: JoinSet<()>,
     /// What each group under way holds.
-    held: HashMap<Id, Vec<Arc<WriteBatch>>>,
+    in_flight: HashMap<Id, Vec<Arc<WriteBatch>>>,
     metrics: CommitterMetrics,
 }
 
-impl Worker {
+impl WriteQueueWorker {
     async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
         let mut is_stopped = false;
-        let mut looks = interval(GIVEN_UP_LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut sweep_timer = interval(WITHDRAWN_SWEEP_INTERVAL);
+        sweep_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.start_groups();
             if is_stopped
@@ -215,13 +220,13 @@ impl Worker {
                 return;
             }
             tokio::select! {
-                Some(ended) = self.running.join_next_with_id() => {
-                    let id = match ended {
+                Some(finished) = self.running.join_next_with_id() => {
+                    let id = match finished {
                         Ok((id, ())) => id,
                         // Those who wait are told that they do not know: the task dropped their replies.
                         Err(error) => { tracing::error!("a group of writes panicked"); error.id() }
                     };
-                    for batch in self.held.remove(&id).unwrap_or_default() {
+                    for batch in self.in_flight.remove(&id).unwrap_or_default() {
                         self.busy.remove(&batch);
                     }
                 }
@@ -232,7 +237,7 @@ impl Worker {
                     }
                 }
                 // Their turn may be far off where the database stands still, and their bodies are in no budget any more.
-                _ = looks.tick(), if !self.waiting.is_empty() => self.waiting.retain(|pending| !pending.claim.is_withdrawn()),
+                _ = sweep_timer.tick(), if !self.waiting.is_empty() => self.waiting.retain(|pending| !pending.claim.is_withdrawn()),
                 _ = &mut stopped, if !is_stopped => {
                     is_stopped = true;
                     self.jobs.close();
@@ -242,58 +247,58 @@ impl Worker {
     }
 
     fn start_groups(&mut self) {
-        while has_room(self.held.values()) {
-            let group = self.gather();
+        while can_start_group(self.in_flight.values()) {
+            let group = self.next_group();
             if group.is_empty() {
                 return;
             }
-            self.metrics.group(group.len());
-            let batches: Vec<_> = group.iter().map(|member| Arc::clone(&member.batch)).collect();
+            self.metrics.record_group(group.len());
+            let batches: Vec<_> = group.iter().map(|write| Arc::clone(&write.batch)).collect();
             for batch in &batches {
                 self.busy.add(batch);
             }
             let shared = Arc::clone(&self.shared);
             let id =
                 self.running.spawn(async move { write_group::write(&shared, group).await }).id();
-            self.held.insert(id, batches);
+            self.in_flight.insert(id, batches);
         }
     }
 
     /// Takes what can go now, in the order in which it came.
-    fn gather(&mut self) -> Vec<Member> {
-        let (mut group, mut bytes, mut passed) = (Vec::new(), 0, VecDeque::new());
-        let mut passed_names = Names { keys: HashSet::new(), requests: HashSet::new() };
-        while group.len() < GROUP_BATCHES_MAX && passed.len() < DATABASE_QUEUE_LOOK_MAX {
+    fn next_group(&mut self) -> Vec<GroupedBatch> {
+        let (mut group, mut bytes, mut skipped) = (Vec::new(), 0, VecDeque::new());
+        let mut skipped_keys = KeySet { keys: HashSet::new(), idempotency_keys: HashSet::new() };
+        while group.len() < GROUP_BATCHES_MAX && skipped.len() < DATABASE_QUEUE_SCAN_MAX {
             let Some(next) = self.waiting.pop_front() else { break };
             if next.claim.is_withdrawn() {
                 continue;
             }
-            let batch = &next.member.batch;
-            if self.busy.has_any_of(batch) || passed_names.has_any_of(batch) {
-                passed_names.add(batch);
-                passed.push_back(next);
+            let batch = &next.write.batch;
+            if self.busy.has_any_of(batch) || skipped_keys.has_any_of(batch) {
+                skipped_keys.add(batch);
+                skipped.push_back(next);
             } else if !group.is_empty() && bytes + next.weight > GROUP_BYTES_MAX {
-                passed.push_back(next);
+                skipped.push_back(next);
                 break;
             } else if next.claim.take() {
                 bytes += next.weight;
-                group.push(next.member);
+                group.push(next.write);
             }
         }
-        passed.append(&mut self.waiting);
-        self.waiting = passed;
+        skipped.append(&mut self.waiting);
+        self.waiting = skipped;
         group
     }
 }
 
 /// Whether another group may go beside these. A few of small batches keep the database busy, and the next one gathers meanwhile; those
 /// with a large batch take long, so they do not count as one of the few.
-fn has_room<'a>(under_way: impl ExactSizeIterator<Item = &'a Vec<Arc<WriteBatch>>>) -> bool {
-    let all = under_way.len();
+fn can_start_group<'a>(in_flight: impl ExactSizeIterator<Item = &'a Vec<Arc<WriteBatch>>>) -> bool {
+    let all = in_flight.len();
     let is_light = |batches: &&Vec<Arc<WriteBatch>>| {
         batches.iter().all(|batch| batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX)
     };
-    all < DATABASE_GROUPS_MAX && under_way.filter(is_light).count() < DATABASE_LIGHT_GROUPS_MAX
+    all < DATABASE_GROUPS_MAX && in_flight.filter(is_light).count() < DATABASE_LIGHT_GROUPS_MAX
 }
 
 #[cfg(test)]
@@ -313,15 +318,15 @@ mod tests {
     }
 
     #[test]
-    fn groups_of_small_batches_are_few_and_large_ones_do_not_keep_them_waiting() {
+    fn small_groups_are_limited_and_not_blocked_by_large_groups() {
         let (small, large) = (group(1), group(DATABASE_LIGHT_ITEMS_MAX + 1));
-        let room = |groups: &[&Vec<Arc<WriteBatch>>]| has_room(groups.iter().copied());
-        assert!(room(&[]) && room(&[&small]), "the first two of small batches");
-        assert!(!room(&[&small, &small]), "a third of small batches");
+        let can_start = |groups: &[&Vec<Arc<WriteBatch>>]| can_start_group(groups.iter().copied());
+        assert!(can_start(&[]) && can_start(&[&small]), "the first two of small batches");
+        assert!(!can_start(&[&small, &small]), "a third of small batches");
         assert!(
-            room(&[&large, &large]) && room(&[&large, &large, &large]),
+            can_start(&[&large, &large]) && can_start(&[&large, &large, &large]),
             "one more beside large ones"
         );
-        assert!(!room(&[&large, &large, &large, &large]), "a fifth of any kind");
+        assert!(!can_start(&[&large, &large, &large, &large]), "a fifth of any kind");
     }
 }

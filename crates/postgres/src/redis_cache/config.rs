@@ -7,8 +7,8 @@ use kvstore_storage::Budget;
 use crate::{
     limits::CACHE_REMOVAL_MS,
     redis_cache::limits::{
-        CACHE_ANSWER_MS_MAX, CACHE_CLOCK_MARGIN_MS, CACHE_COMPARE_ONE_IN, CACHE_LAPSE_MS,
-        CACHE_LEASE_MARGIN_MS, CACHE_LEASE_MS, CACHE_MARK_SECONDS,
+        CACHE_CLOCK_MARGIN_MS, CACHE_COMPARE_ONE_IN, CACHE_LAPSE_MS, CACHE_LEASE_MARGIN_MS,
+        CACHE_LEASE_MS, CACHE_MARK_SECONDS, CACHE_REPLY_MS_MAX,
     },
 };
 
@@ -54,9 +54,9 @@ pub struct CacheTimes {
     /// What is added to the backing store's time, when an expiry is compared with it.
     pub clock_margin: Duration,
     /// How long an answer of Redis is waited for.
-    pub answer: Duration,
+    pub reply_timeout: Duration,
     /// How long a mark stands that nobody removes: longer than any transaction can last.
-    pub mark: Duration,
+    pub marker_ttl: Duration,
     /// How old a node's last beat may be when it writes without asking the backing store first.
     pub lapse: Duration,
     /// How long a node's beats must stand still before another removes it: longer than `lapse` and any write together.
@@ -71,8 +71,8 @@ impl Default for CacheTimes {
             lease: Duration::from_millis(CACHE_LEASE_MS),
             lease_margin: Duration::from_millis(CACHE_LEASE_MARGIN_MS),
             clock_margin: Duration::from_millis(CACHE_CLOCK_MARGIN_MS),
-            answer: Duration::from_millis(CACHE_ANSWER_MS_MAX),
-            mark: Duration::from_secs(CACHE_MARK_SECONDS),
+            reply_timeout: Duration::from_millis(CACHE_REPLY_MS_MAX),
+            marker_ttl: Duration::from_secs(CACHE_MARK_SECONDS),
             lapse: Duration::from_millis(CACHE_LAPSE_MS),
             removal: Duration::from_millis(CACHE_REMOVAL_MS),
             compare_one_in: CACHE_COMPARE_ONE_IN,

@@ -23,9 +23,9 @@ use crate::{
 };
 
 /// Requests that wait to be written to the socket; more wait for their turn.
-const PIPELINE: usize = 1_024;
+const PIPELINE_BUFFER_SIZE: usize = 1_024;
 /// How long stays at most what a new connection is tried with.
-const REHEARSAL: Duration = Duration::from_secs(1);
+const SELF_TEST_TTL: Duration = Duration::from_secs(1);
 
 pub(super) struct Connection {
     connection: MultiplexedConnection,
@@ -33,13 +33,13 @@ pub(super) struct Connection {
     pub(super) instance: Arc<str>,
     /// Redis's own time in milliseconds, and when it was read.
     clock: (u64, BootInstant),
-    answer: Duration,
-    roomy: AtomicBool,
+    reply_timeout: Duration,
+    has_free_memory: AtomicBool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
-    #[error("{}", told(.0))]
+    #[error("{}", describe_error(.0))]
     Redis(#[from] redis::RedisError),
     #[error("it gives no answer in time")]
     Timeout,
@@ -58,9 +58,11 @@ pub(super) enum ConnectionError {
 }
 
 /// An error of Redis. Of a certificate that is not taken it says what to give.
-fn told(error: &redis::RedisError) -> String {
-    match tls::fault(error) {
-        Some(fault) => tls::told(fault, "Redis", "--redis-ca-file (KVSTORE_REDIS_CA_FILE)"),
+fn describe_error(error: &redis::RedisError) -> String {
+    match tls::tls_error(error) {
+        Some(tls_error) => {
+            tls::explain_error(tls_error, "Redis", "--redis-ca-file (KVSTORE_REDIS_CA_FILE)")
+        }
         None => error.to_string(),
     }
 }
@@ -69,65 +71,76 @@ impl Connection {
     /// Connects, and looks at what it has reached.
     pub(super) async fn open(
         client: &Client,
-        answer: Duration,
-        fresh: &str,
+        reply_timeout: Duration,
+        fresh_id: &str,
     ) -> Result<Self, ConnectionError> {
         let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(answer))
-            .set_response_timeout(Some(answer))
-            .set_pipeline_buffer_size(PIPELINE);
+            .set_connection_timeout(Some(reply_timeout))
+            .set_response_timeout(Some(reply_timeout))
+            .set_pipeline_buffer_size(PIPELINE_BUFFER_SIZE);
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         let (seconds, micros): (u64, u64) = redis::cmd("TIME").query_async(&mut connection).await?;
         let clock = (seconds * 1_000 + micros / 1_000, BootInstant::now());
-        let link =
-            Self { connection, instance: "".into(), clock, answer, roomy: AtomicBool::new(true) };
-        link.attach(fresh).await
+        let opened = Self {
+            connection,
+            instance: "".into(),
+            clock,
+            reply_timeout,
+            has_free_memory: AtomicBool::new(true),
+        };
+        opened.attach(fresh_id).await
     }
 
     /// Finds out which instance this is, and loads the scripts.
-    async fn attach(self, fresh: &str) -> Result<Self, ConnectionError> {
-        let run = self.look().await?;
+    async fn attach(self, fresh_id: &str) -> Result<Self, ConnectionError> {
+        let run_id = self.check_server().await?;
         let mut connection = self.connection.clone();
-        for script in scripts::used_often() {
+        for script in scripts::preloaded() {
             script.load_async(&mut connection).await?;
         }
         let mut attach = scripts::ATTACH.key(INSTANCE_KEY);
-        let instance: String = attach.arg(run).arg(fresh).invoke_async(&mut connection).await?;
+        let instance: String =
+            attach.arg(run_id).arg(fresh_id).invoke_async(&mut connection).await?;
         let attached = Self { instance: instance.into(), ..self };
-        attached.rehearse(fresh).await?;
+        attached.self_test(fresh_id).await?;
         Ok(attached)
     }
 
     /// Does once all that requests do, under the empty name, which no entry has. A user that lacks a right is found out here, and not by
     /// each write anew.
-    async fn rehearse(&self, name: &str) -> RedisResult<()> {
-        let nothing: &[u8] = b"";
+    async fn self_test(&self, name: &str) -> RedisResult<()> {
+        let empty_key: &[u8] = b"";
         let mut commands = redis::pipe();
         commands.ignore_errors();
-        commands.add_command(self.mark_command(std::iter::once(nothing), name, REHEARSAL));
-        commands.add_command(scripts::unmark(std::iter::once((nothing, name))));
-        commands.add_command(scripts::token(&self.instance, nothing, name, millis(REHEARSAL)));
+        commands.add_command(self.mark_command(std::iter::once(empty_key), name, SELF_TEST_TTL));
+        commands.add_command(scripts::unmark(std::iter::once((empty_key, name))));
+        commands.add_command(scripts::token(
+            &self.instance,
+            empty_key,
+            name,
+            millis(SELF_TEST_TTL),
+        ));
         commands.add_command(scripts::fill(
             &self.instance,
-            nothing,
+            empty_key,
             name,
-            millis(REHEARSAL),
-            nothing,
+            millis(SELF_TEST_TTL),
+            empty_key,
         ));
-        let [value, ..] = scripts::names(nothing);
+        let [value, ..] = scripts::redis_keys(empty_key);
         commands.cmd("GET").arg(&value).cmd("DEL").arg(&value);
         // Without memory it takes marks all the same, and that is enough.
-        let refused = self
+        let failure = self
             .send(&commands)
             .await?
             .into_iter()
             .filter_map(Result::err)
             .find(|error| !is_out_of_memory(error));
-        refused.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)
     }
 
     /// Asks Redis how it is, and gives its run.
-    pub(super) async fn look(&self) -> Result<String, ConnectionError> {
+    pub(super) async fn check_server(&self) -> Result<String, ConnectionError> {
         let info: String = redis::cmd("INFO").query_async(&mut self.connection.clone()).await?;
         let field = |name: &'static str| field(&info, name);
         let number = |name: &'static str| {
@@ -145,7 +158,7 @@ impl Connection {
         }
         let full = number("used_memory")?.saturating_mul(100)
             > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
-        self.roomy.store(limit == 0 || !full, Ordering::Relaxed);
+        self.has_free_memory.store(limit == 0 || !full, Ordering::Relaxed);
         Ok(field("run_id")?.to_owned())
     }
 
@@ -161,8 +174,8 @@ impl Connection {
     }
 
     /// Whether there is room for more values.
-    pub(super) fn is_roomy(&self) -> bool {
-        self.roomy.load(Ordering::Relaxed)
+    pub(super) fn has_free_memory(&self) -> bool {
+        self.has_free_memory.load(Ordering::Relaxed)
     }
 
     pub(super) async fn get(&self, key: &Key) -> RedisResult<Option<Bytes>> {
@@ -190,11 +203,11 @@ impl Connection {
     fn mark_command<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
-        mark: &str,
+        marker: &str,
         ttl: Duration,
     ) -> redis::Cmd {
-        let too_late = self.clock.0 + millis(self.clock.1.elapsed()) + millis(self.answer);
-        scripts::mark(&self.instance, keys, mark, millis(ttl), too_late)
+        let deadline = self.clock.0 + millis(self.clock.1.elapsed()) + millis(self.reply_timeout);
+        scripts::mark(&self.instance, keys, marker, millis(ttl), deadline)
     }
 
     /// Asks for the right to fill a key.
@@ -202,7 +215,7 @@ impl Connection {
         let call = scripts::token(&self.instance, key.as_bytes(), token, CACHE_TOKEN_MS);
         match call.query_async(&mut self.connection.clone()).await {
             Ok(number) => Ok(ScriptReply::from_number(number)),
-            Err(error) if is_out_of_memory(&error) => Ok(ScriptReply::Refused),
+            Err(error) if is_out_of_memory(&error) => Ok(ScriptReply::Rejected),
             Err(error) => Err(error),
         }
     }
@@ -229,7 +242,7 @@ pub(super) fn is_out_of_memory(error: &redis::RedisError) -> bool {
 
 /// The key in Redis under which a key's value lies.
 pub(super) fn value_key(key: &Key) -> Vec<u8> {
-    let [value, ..] = scripts::names(key.as_bytes());
+    let [value, ..] = scripts::redis_keys(key.as_bytes());
     value
 }
 

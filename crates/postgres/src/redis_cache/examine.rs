@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Longer than a cache is waited for: whoever looks wants to know how slow it is.
-const ANSWER: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisFacts {
@@ -25,7 +25,7 @@ pub struct RedisFacts {
     pub memory_used: u64,
     /// What it does where it has no more.
     pub policy: String,
-    pub took: Duration,
+    pub round_trip: Duration,
 }
 
 /// Connects and asks.
@@ -37,14 +37,14 @@ pub(crate) async fn examine(config: &CacheConfig) -> Result<RedisFacts, OpenErro
         .map_err(OpenError::Cache)?
         .ok_or_else(|| OpenError::Cache("there is no URL".into()))?;
     let connection = AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(ANSWER))
-        .set_response_timeout(Some(ANSWER));
-    let asked = async {
+        .set_connection_timeout(Some(REPLY_TIMEOUT))
+        .set_response_timeout(Some(REPLY_TIMEOUT));
+    let query = async {
         let mut connection =
             client.get_multiplexed_async_connection_with_config(&connection).await?;
         let start = Instant::now();
         let info: String = redis::cmd("INFO").query_async(&mut connection).await?;
-        let took = start.elapsed();
+        let round_trip = start.elapsed();
         let number =
             |name| field(&info, name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name));
         Ok(RedisFacts {
@@ -54,10 +54,12 @@ pub(crate) async fn examine(config: &CacheConfig) -> Result<RedisFacts, OpenErro
             memory_max: number("maxmemory")?,
             memory_used: number("used_memory")?,
             policy: field(&info, "maxmemory_policy")?.to_owned(),
-            took,
+            round_trip,
         })
     };
-    let answer: Result<RedisFacts, ConnectionError> =
-        tokio::time::timeout(ANSWER * 2, asked).await.unwrap_or(Err(ConnectionError::Timeout));
-    answer.map_err(|error| OpenError::Cache(error.to_string()))
+    let result: Result<RedisFacts, ConnectionError> =
+        tokio::time::timeout(REPLY_TIMEOUT * 2, query)
+            .await
+            .unwrap_or(Err(ConnectionError::Timeout));
+    result.map_err(|error| OpenError::Cache(error.to_string()))
 }

@@ -2,89 +2,98 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use kvstore_storage::{Agreement, Fence, NodeId, Turn};
+use kvstore_storage::{Fence, FenceAgreement, FenceOperation, NodeId};
 
 use super::{
     connection::Connection,
-    fencing::{Agreed, Unresolved},
-    write_guard::WriteGuard,
+    fencing::{AgreementResult, UnresolvedWrite},
+    write_guard::CacheCoordinator,
 };
 use crate::{
     boot_instant::BootInstant,
     redis_cache::limits::{
-        CACHE_LOOK_MS, CACHE_PATIENCE_MS_MAX, CACHE_PATIENCE_MS_MIN, CACHE_STUCK_MS,
+        CACHE_FENCE_POLL_MS, CACHE_REOPEN_BACKOFF_MS_MAX, CACHE_REOPEN_BACKOFF_MS_MIN,
+        CACHE_STUCK_MS,
     },
 };
 
 /// Keeps the fence for a node, for ever.
-pub(super) async fn keep(guard: Arc<WriteGuard>) {
+pub(super) async fn maintain_fence(guard: Arc<CacheCoordinator>) {
     let mut keeper = FenceKeeper {
         guard,
-        standing: HashMap::new(),
+        last_heartbeats: HashMap::new(),
         opened: None,
         closed_since: None,
-        patience: Duration::ZERO,
-        told: false,
+        reopen_backoff: Duration::ZERO,
+        has_warned: false,
     };
     loop {
-        let renewed = Arc::clone(&keeper.guard.links);
-        let renewed = renewed.renewed.notified();
-        keeper.turn().await;
+        let renewed = Arc::clone(&keeper.guard.reconnector);
+        let renewed = renewed.reconnected.notified();
+        keeper.step().await;
         keeper.guard.metrics.state(keeper.guard.state());
         // Woken early where there is a new connection, since it may be of another instance.
-        let _ = tokio::time::timeout(Duration::from_millis(CACHE_LOOK_MS), renewed).await;
+        let _ = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_POLL_MS), renewed).await;
     }
 }
 
 struct FenceKeeper {
-    guard: Arc<WriteGuard>,
+    guard: Arc<CacheCoordinator>,
     /// The beats of other nodes, and since when they have stood still.
-    standing: HashMap<NodeId, (u64, BootInstant)>,
+    last_heartbeats: HashMap<NodeId, (u64, BootInstant)>,
     /// When the fence was seen to be open, and since when it is closed.
     opened: Option<BootInstant>,
     closed_since: Option<BootInstant>,
     /// How long it stays closed at least: longer each time, where it does not stay open for long.
-    patience: Duration,
-    told: bool,
+    reopen_backoff: Duration,
+    has_warned: bool,
 }
 
 impl FenceKeeper {
     /// A backing store that does not answer is no fault of the cache: the lease ends by itself, and the next turn comes.
-    async fn turn(&mut self) {
+    async fn step(&mut self) {
         let guard = Arc::clone(&self.guard);
         let closed = guard.lease.get().is_none_or(|lease| !lease.fence.open);
-        let due = guard.since_beat().is_none_or(|age| age > guard.times.lapse / 4);
-        if !guard.links.has_redis() {
+        let due = guard.since_heartbeat().is_none_or(|age| age > guard.times.lapse / 4);
+        if !guard.reconnector.has_redis() {
             if due {
                 self.keep_closed().await;
             }
             return;
         }
-        let link = guard.links.current();
-        let beats = due || (closed && link.is_some());
-        let turn =
-            if beats { Turn::Beat { agreed: guard.fencing.agreement() } } else { Turn::Look };
-        let Ok(fence) = guard.take(turn).await else { return };
-        let Some(link) = link else { return };
+        let connection = guard.reconnector.current();
+        let heartbeats = due || (closed && connection.is_some());
+        let step = if heartbeats {
+            FenceOperation::Heartbeat { agreed: guard.fencing.agreement() }
+        } else {
+            FenceOperation::Read
+        };
+        let Ok(fence) = guard.run_fence_operation(step).await else { return };
+        let Some(connection) = connection else { return };
         if fence.open {
-            self.saw_open();
-            if *fence.instance == *link.instance {
-                guard.links.say_on()
+            self.observe_open();
+            if *fence.instance == *connection.instance {
+                guard.reconnector.log_on()
             } else {
                 self.close().await
             }
             return;
         }
-        if self.saw_closed() {
-            self.reopen(&link, &fence).await;
+        if self.observe_closed() {
+            self.reopen(&connection, &fence).await;
         }
     }
 
     /// The writes of a node without Redis set no marks, so the fence must be closed for as long as it runs.
     async fn keep_closed(&mut self) {
-        let Ok(fence) = self.guard.take(Turn::Beat { agreed: None }).await else { return };
-        if !self.told && (fence.open || fence.nodes.iter().any(|node| node.agreed.is_some())) {
-            self.told = true;
+        let Ok(fence) =
+            self.guard.run_fence_operation(FenceOperation::Heartbeat { agreed: None }).await
+        else {
+            return;
+        };
+        if !self.has_warned && (fence.open || fence.nodes.iter().any(|node| node.agreed.is_some()))
+        {
+            self.has_warned = true;
             tracing::warn!(
                 "other nodes of this store have a Redis cache, which is off while this one runs without it: give it their REDIS_URL"
             );
@@ -93,25 +102,29 @@ impl FenceKeeper {
     }
 
     async fn close(&self) {
-        if let Ok((write, _)) = self.guard.close_for(None).await {
-            self.guard.fencing.ended(write);
+        if let Ok((write, _)) = self.guard.ensure_closed(None).await {
+            self.guard.fencing.record_finished(write);
         }
     }
 
     /// Agrees, and opens the fence if all have agreed.
-    async fn reopen(&mut self, link: &Arc<Connection>, fence: &Fence) {
+    async fn reopen(&mut self, connection: &Arc<Connection>, fence: &Fence) {
         let guard = Arc::clone(&self.guard);
-        let agreement = Agreement { epoch: fence.epoch, instance: link.instance.to_string() };
+        let agreement =
+            FenceAgreement { epoch: fence.epoch, instance: connection.instance.to_string() };
         match guard.fencing.agree(&agreement, BootInstant::now()) {
-            Agreed::Yes => {}
-            Agreed::NotYet => return,
-            Agreed::Otherwise => return self.close().await,
-            Agreed::MarkFirst(unresolved) => {
-                self.mark_again(link, &unresolved).await;
+            AgreementResult::Yes => {}
+            AgreementResult::NotYet => return,
+            AgreementResult::AlreadyAgreedElsewhere => return self.close().await,
+            AgreementResult::MarkFirst(unresolved) => {
+                self.mark_again(connection, &unresolved).await;
                 return;
             }
         }
-        let Ok(fence) = guard.take(Turn::Beat { agreed: Some(agreement.clone()) }).await else {
+        let Ok(fence) = guard
+            .run_fence_operation(FenceOperation::Heartbeat { agreed: Some(agreement.clone()) })
+            .await
+        else {
             return;
         };
         if fence.open || fence.epoch != agreement.epoch {
@@ -120,68 +133,78 @@ impl FenceKeeper {
         let waits_for: Vec<_> =
             fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
         if waits_for.is_empty() {
-            if let Ok(fence) = guard.take(Turn::Open(agreement)).await
+            if let Ok(fence) = guard.run_fence_operation(FenceOperation::Open(agreement)).await
                 && fence.open
             {
-                self.saw_open();
-                guard.links.say_on();
+                self.observe_open();
+                guard.reconnector.log_on();
             }
             return;
         }
-        let waits_for: Vec<_> = waits_for.into_iter().map(|node| (node.node, node.beats)).collect();
-        self.remove_ended(&waits_for).await;
+        let waits_for: Vec<_> =
+            waits_for.into_iter().map(|node| (node.node, node.heartbeats)).collect();
+        self.remove_dead_nodes(&waits_for).await;
     }
 
     /// Writes whose outcome is not known keep their keys from being cached, here as they did there.
-    async fn mark_again(&self, link: &Arc<Connection>, unresolved: &[Unresolved]) {
-        for one in unresolved {
-            if !self.guard.mark(link, &one.keys, &self.guard.names.next()).await {
+    async fn mark_again(&self, connection: &Arc<Connection>, unresolved: &[UnresolvedWrite]) {
+        for write in unresolved {
+            if !self.guard.mark(connection, &write.keys, &self.guard.ids.next()).await {
                 return;
             }
         }
-        self.guard.fencing.marked_again(unresolved, &link.instance);
+        self.guard.fencing.record_marked_again(unresolved, &connection.instance);
     }
 
     /// Removes nodes whose beats have stood still for so long that none of their writes can be under way.
-    async fn remove_ended(&mut self, waits_for: &[(NodeId, u64)]) {
+    async fn remove_dead_nodes(&mut self, waits_for: &[(NodeId, u64)]) {
         let now = BootInstant::now();
-        self.standing.retain(|node, _| waits_for.iter().any(|(other, _)| other == node));
-        for (node, beats) in waits_for {
-            let seen = self.standing.entry(*node).or_insert((*beats, now));
-            if seen.0 != *beats {
-                *seen = (*beats, now);
+        self.last_heartbeats.retain(|node, _| waits_for.iter().any(|(other, _)| other == node));
+        for (node, heartbeats) in waits_for {
+            let seen = self.last_heartbeats.entry(*node).or_insert((*heartbeats, now));
+            if seen.0 != *heartbeats {
+                *seen = (*heartbeats, now);
             }
             if seen.1.until(now) > self.guard.times.removal {
                 // The next turn shows what came of it.
-                let _ = self.guard.take(Turn::Remove { node: *node, beats: *beats }).await;
+                let _ = self
+                    .guard
+                    .run_fence_operation(FenceOperation::Remove {
+                        node: *node,
+                        heartbeats: *heartbeats,
+                    })
+                    .await;
             }
         }
     }
 
-    fn saw_open(&mut self) {
+    fn observe_open(&mut self) {
         self.closed_since = None;
-        self.told = false;
+        self.has_warned = false;
         self.opened.get_or_insert_with(BootInstant::now);
     }
 
     /// Gives whether it is time to open. A Redis that fails again and again must not cost a wait for leases each time.
-    fn saw_closed(&mut self) -> bool {
+    fn observe_closed(&mut self) -> bool {
         if let Some(opened) = self.opened.take() {
-            let (least, most) = (
-                Duration::from_millis(CACHE_PATIENCE_MS_MIN),
-                Duration::from_millis(CACHE_PATIENCE_MS_MAX),
+            let (min, max) = (
+                Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MIN),
+                Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MAX),
             );
-            let soon = opened.elapsed() < most;
-            self.patience =
-                if soon { (self.patience * 2).clamp(least, most) } else { Duration::ZERO };
+            let closed_quickly = opened.elapsed() < max;
+            self.reopen_backoff = if closed_quickly {
+                (self.reopen_backoff * 2).clamp(min, max)
+            } else {
+                Duration::ZERO
+            };
         }
         let since = self.closed_since.get_or_insert_with(BootInstant::now).elapsed();
-        if !self.told && since > self.patience + Duration::from_millis(CACHE_STUCK_MS) {
-            self.told = true;
+        if !self.has_warned && since > self.reopen_backoff + Duration::from_millis(CACHE_STUCK_MS) {
+            self.has_warned = true;
             tracing::warn!(
                 "the cache stays closed: another node of this store has no REDIS_URL or another one, or crashed"
             );
         }
-        since >= self.patience
+        since >= self.reopen_backoff
     }
 }

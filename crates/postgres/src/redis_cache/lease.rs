@@ -13,45 +13,50 @@ use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_ENTRY_SECONDS}
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) fence: Fence,
-    pub(super) asked: BootInstant,
+    pub(super) requested_at: BootInstant,
 }
 
 impl Lease {
     /// Whether entries of its epoch count on this connection at this moment.
-    pub(super) fn vouches(&self, link: &Connection, times: &CacheTimes, now: BootInstant) -> bool {
+    pub(super) fn is_valid(
+        &self,
+        connection: &Connection,
+        times: &CacheTimes,
+        now: BootInstant,
+    ) -> bool {
         self.fence.open
-            && self.asked.until(now) <= times.lease
-            && *self.fence.instance == *link.instance
+            && self.requested_at.until(now) <= times.lease
+            && *self.fence.instance == *connection.instance
     }
 
     /// Whether this payload is the truth at this moment.
-    pub(super) fn counts(
+    pub(super) fn is_current(
         &self,
         payload: &Payload,
-        link: &Connection,
+        connection: &Connection,
         times: &CacheTimes,
         now: BootInstant,
     ) -> bool {
         let ours = payload.store == self.fence.store && payload.epoch == self.fence.epoch;
-        ours && self.vouches(link, times, now)
+        ours && self.is_valid(connection, times, now)
             && payload.entry.as_ref().is_none_or(|entry| self.is_alive(entry, times, now))
     }
 
     /// For how long Redis may keep what ends at this time. Redis counts it by itself, so an entry that has ended does not come back where
     /// the backing store's clock is set back.
-    pub(super) fn keeps(&self, ends: Option<Timestamp>, now: BootInstant) -> Duration {
-        let most = Duration::from_secs(CACHE_ENTRY_SECONDS);
-        ends.map_or(most, |at| {
-            let left = at.as_micros().saturating_sub(self.fence.now.as_micros());
-            Duration::from_micros(u64::try_from(left).unwrap_or(0))
-                .saturating_sub(self.asked.until(now))
-                .min(most)
+    pub(super) fn cache_ttl(&self, expires_at: Option<Timestamp>, now: BootInstant) -> Duration {
+        let max_ttl = Duration::from_secs(CACHE_ENTRY_SECONDS);
+        expires_at.map_or(max_ttl, |at| {
+            let remaining = at.as_micros().saturating_sub(self.fence.now.as_micros());
+            Duration::from_micros(u64::try_from(remaining).unwrap_or(0))
+                .saturating_sub(self.requested_at.until(now))
+                .min(max_ttl)
         })
     }
 
     /// Whether an entry has certainly not expired: the backing store's clock was read after the question was sent.
     fn is_alive(&self, entry: &Entry, times: &CacheTimes, now: BootInstant) -> bool {
-        let passed = (self.asked.until(now) + times.clock_margin).as_micros();
+        let passed = (self.requested_at.until(now) + times.clock_margin).as_micros();
         let latest =
             self.fence.now.as_micros().saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
         entry.header.is_live(Timestamp::from_micros(latest))
@@ -67,16 +72,19 @@ impl LastLease {
     }
 
     /// Takes note of what was seen, unless something later was seen meanwhile.
-    pub(super) fn saw(&self, fence: Fence, asked: BootInstant) {
-        let lease = Arc::new(Lease { fence, asked });
+    pub(super) fn update(&self, fence: Fence, requested_at: BootInstant) {
+        let lease = Arc::new(Lease { fence, requested_at });
         self.0.rcu(|last| match last {
             // Another run of the server counts its epochs anew, or from where it had them.
-            Some(last) if last.fence.server != lease.fence.server && last.asked > asked => {
+            Some(last)
+                if last.fence.server != lease.fence.server && last.requested_at > requested_at =>
+            {
                 Some(Arc::clone(last))
             }
             Some(last)
                 if last.fence.server == lease.fence.server
-                    && (last.fence.epoch, last.asked) > (lease.fence.epoch, asked) =>
+                    && (last.fence.epoch, last.requested_at)
+                        > (lease.fence.epoch, requested_at) =>
             {
                 Some(Arc::clone(last))
             }

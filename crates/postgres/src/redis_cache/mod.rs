@@ -55,10 +55,10 @@ mod connection;
 mod examine;
 mod fence_keeper;
 mod fencing;
+mod id_generator;
 mod lease;
 mod limits;
 mod metrics;
-mod names;
 mod payload;
 mod reconnect;
 mod sampled_audit;
@@ -70,7 +70,7 @@ pub use self::{
     config::{CacheConfig, CacheTimes},
     examine::RedisFacts,
 };
-pub(crate) use self::{examine::examine, store::Cached};
+pub(crate) use self::{examine::examine, store::CachedStore};
 
 /// Why a connection is given up whose data is no longer there.
 const REPLACED: &str = "its data was flushed or replaced";

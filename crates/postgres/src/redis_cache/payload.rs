@@ -7,17 +7,17 @@
 use bytes::Bytes;
 use kvstore_types::{Entry, Header, Key};
 
-use crate::json_mark::{marked, media_type_of};
+use crate::json_tag::{media_type_of, tagged_media_type};
 
 const FORMAT: u8 = 1;
 const ABSENT: u8 = 0;
 const PRESENT: u8 = 1;
 /// An entry whose value has a media type.
 const TYPED: u8 = 2;
-const CRC_AT: usize = 1;
-const KIND_AT: usize = 5;
+const CRC_OFFSET: usize = 1;
+const KIND_OFFSET: usize = 5;
 /// Format, checksum, kind, identity, epoch.
-const HEAD: usize = 1 + 4 + 1 + 8 + 8;
+const PREFIX_BYTES: usize = 1 + 4 + 1 + 8 + 8;
 
 /// A cached answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) enum PayloadError {
     #[error("a cached entry has a format that this version does not know")]
     UnknownFormat,
     #[error("a cached entry is damaged")]
-    Damaged,
+    Corrupt,
 }
 
 /// The stored form of an answer for this key.
@@ -45,7 +45,7 @@ pub(super) fn encode(
     epoch: u64,
     entry: Option<(&Entry, &Bytes)>,
 ) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEAD + 64 + entry.map_or(0, |(_, value)| value.len()));
+    let mut out = Vec::with_capacity(PREFIX_BYTES + 64 + entry.map_or(0, |(_, value)| value.len()));
     let kind = match entry {
         None => ABSENT,
         Some((Entry { media_type: None, .. }, _)) => PRESENT,
@@ -57,15 +57,15 @@ pub(super) fn encode(
     if let Some((Entry { header, media_type, .. }, value)) = entry {
         header.encode(&mut out);
         if let Some(media_type) = media_type {
-            let marked = marked(media_type, header.revision);
+            let tagged = tagged_media_type(media_type, header.revision);
             // It has at most 255 characters of a byte each.
-            out.push(marked.len() as u8);
-            out.extend_from_slice(marked.as_bytes());
+            out.push(tagged.len() as u8);
+            out.extend_from_slice(tagged.as_bytes());
         }
         out.extend_from_slice(value);
     }
-    let sum = checksum(key, out.get(KIND_AT..).unwrap_or_default());
-    for (slot, byte) in out.iter_mut().skip(CRC_AT).zip(sum.to_le_bytes()) {
+    let sum = checksum(key, out.get(KIND_OFFSET..).unwrap_or_default());
+    for (slot, byte) in out.iter_mut().skip(CRC_OFFSET).zip(sum.to_le_bytes()) {
         *slot = byte;
     }
     out
@@ -77,32 +77,33 @@ fn checksum(key: &Key, rest: &[u8]) -> u32 {
 
 impl Payload {
     pub(super) fn decode(key: &Key, bytes: &Bytes) -> Result<Self, PayloadError> {
-        let (format, rest) = bytes.split_first().ok_or(PayloadError::Damaged)?;
+        let (format, rest) = bytes.split_first().ok_or(PayloadError::Corrupt)?;
         if *format != FORMAT {
             return Err(PayloadError::UnknownFormat);
         }
-        let (sum, rest) = rest.split_first_chunk::<4>().ok_or(PayloadError::Damaged)?;
+        let (sum, rest) = rest.split_first_chunk::<4>().ok_or(PayloadError::Corrupt)?;
         if u32::from_le_bytes(*sum) != checksum(key, rest) {
-            return Err(PayloadError::Damaged);
+            return Err(PayloadError::Corrupt);
         }
-        let (kind, rest) = rest.split_first().ok_or(PayloadError::Damaged)?;
-        let (store, rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Damaged)?;
-        let (epoch, mut rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Damaged)?;
+        let (kind, rest) = rest.split_first().ok_or(PayloadError::Corrupt)?;
+        let (store, rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;
+        let (epoch, mut rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;
         let entry = match *kind {
             ABSENT if rest.is_empty() => None,
             PRESENT | TYPED => {
-                let header = Header::decode(&mut rest).map_err(|_| PayloadError::Damaged)?;
-                let kept = if *kind == TYPED {
-                    Some(take_media_type(&mut rest).ok_or(PayloadError::Damaged)?)
+                let header = Header::decode(&mut rest).map_err(|_| PayloadError::Corrupt)?;
+                let stored_type = if *kind == TYPED {
+                    Some(take_media_type(&mut rest).ok_or(PayloadError::Corrupt)?)
                 } else {
                     None
                 };
                 if header.value_len != rest.len() as u64 {
-                    return Err(PayloadError::Damaged);
+                    return Err(PayloadError::Corrupt);
                 }
-                let media_type =
-                    kept.map(|kept| media_type_of(kept, header.revision, Some(rest))).transpose();
-                let media_type = media_type.map_err(|_| PayloadError::Damaged)?.flatten();
+                let media_type = stored_type
+                    .map(|stored_type| media_type_of(stored_type, header.revision, Some(rest)))
+                    .transpose();
+                let media_type = media_type.map_err(|_| PayloadError::Corrupt)?.flatten();
                 Some(Entry {
                     key: key.clone(),
                     header,
@@ -110,7 +111,7 @@ impl Payload {
                     value: Some(bytes.slice_ref(rest)),
                 })
             }
-            _ => return Err(PayloadError::Damaged),
+            _ => return Err(PayloadError::Corrupt),
         };
         Ok(Self { store: u64::from_le_bytes(*store), epoch: u64::from_le_bytes(*epoch), entry })
     }
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_format_is_read() {
+    fn reads_format_version_1() {
         // Written by the first version; what a running cluster holds must stay readable, or be refused by its format byte.
         let stored = Bytes::from_static(&[
             1, 82, 168, 50, 98, 1, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 3, 172, 2, 1, 0,
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn no_changed_byte_goes_unnoticed_and_a_media_type_comes_back() {
+    fn media_type_round_trips_and_any_corruption_is_detected() {
         let entry = Entry {
             media_type: MediaType::new("a/b").ok(),
             ..Entry::new(key("a"), header(2), "hi".into())
@@ -173,9 +174,12 @@ mod tests {
             Ok(Payload { store: 7, epoch: 9, entry: Some(entry) })
         );
         for at in 0..stored.len() {
-            let mut damaged = stored.clone();
-            damaged[at] ^= 1;
-            assert!(Payload::decode(&key("a"), &damaged.into()).is_err(), "byte {at} was changed");
+            let mut corrupted = stored.clone();
+            corrupted[at] ^= 1;
+            assert!(
+                Payload::decode(&key("a"), &corrupted.into()).is_err(),
+                "byte {at} was changed"
+            );
         }
         for len in 0..stored.len() {
             assert!(
@@ -185,14 +189,14 @@ mod tests {
         }
         assert_eq!(
             Payload::decode(&key("b"), &stored.into()),
-            Err(PayloadError::Damaged),
+            Err(PayloadError::Corrupt),
             "the payload of another key"
         );
     }
 
     /// An earlier version filled it from a row that a still earlier one had written over JSON.
     #[test]
-    fn text_that_was_cached_as_json_is_no_json() {
+    fn text_mislabeled_as_json_loses_its_media_type() {
         let named = |name: &str| MediaType::new(name).ok();
         for (text, expected) in [("hi", None), ("[]", named("application/json"))] {
             // A type of the same length, whose name is changed in the payload.
@@ -204,8 +208,8 @@ mod tests {
                 encode(&key("a"), 7, 9, Some((&typed, &Bytes::copy_from_slice(text.as_bytes()))));
             let at = stored.windows(4).position(|part| part == b"abcd").expect("its type");
             stored[at..at + 4].copy_from_slice(b"json");
-            let sum = checksum(&key("a"), &stored[KIND_AT..]).to_le_bytes();
-            stored[CRC_AT..KIND_AT].copy_from_slice(&sum);
+            let sum = checksum(&key("a"), &stored[KIND_OFFSET..]).to_le_bytes();
+            stored[CRC_OFFSET..KIND_OFFSET].copy_from_slice(&sum);
             let found = Payload::decode(&key("a"), &stored.into())
                 .map(|payload| payload.entry.and_then(|entry| entry.media_type));
             assert_eq!(found, Ok(expected), "{text}");
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn absence_comes_back() {
+    fn missing_key_round_trips() {
         let stored = encode(&key("a"), 7, 9, None);
         assert_eq!(
             Payload::decode(&key("a"), &stored.into()),

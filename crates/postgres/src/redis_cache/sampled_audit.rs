@@ -7,7 +7,7 @@ use std::sync::{
 
 use kvstore_types::{Consistency, Entry, Key, Projection};
 
-use super::{background_ops::Chore, payload::Payload, write_guard::WriteGuard};
+use super::{background_ops::CacheTask, payload::Payload, write_guard::CacheCoordinator};
 use crate::boot_instant::BootInstant;
 
 /// Counts hits, and compares some.
@@ -22,7 +22,7 @@ impl SampledAudit {
     }
 
     /// Compares this hit, if it is its turn.
-    pub(super) fn maybe(&self, guard: &Arc<WriteGuard>, key: &Key, payload: &Payload) {
+    pub(super) fn sample(&self, guard: &Arc<CacheCoordinator>, key: &Key, payload: &Payload) {
         if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in)
         {
             tokio::spawn(compare(Arc::clone(guard), key.clone(), payload.clone()));
@@ -30,20 +30,21 @@ impl SampledAudit {
     }
 }
 
-async fn compare(guard: Arc<WriteGuard>, key: Key, payload: Payload) {
+async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
     // A backing store that can't be asked now says nothing about the cache.
-    let Ok(truth) =
+    let Ok(stored) =
         guard.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await
     else {
         return;
     };
     guard.metrics.compared.increment(1);
-    if truth == payload.entry {
+    if stored == payload.entry {
         return;
     }
     let revision = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
     // Another revision may have come after the hit. It is a fault only if the cache still answers with the old one.
-    if revision(&truth) != revision(&payload.entry) && !still_answers(&guard, &key, &payload).await
+    if revision(&stored) != revision(&payload.entry)
+        && !is_still_served(&guard, &key, &payload).await
     {
         return;
     }
@@ -51,20 +52,21 @@ async fn compare(guard: Arc<WriteGuard>, key: Key, payload: Payload) {
     tracing::error!(
         key = ?key,
         cached = ?revision(&payload.entry),
-        stored = ?revision(&truth),
+        stored = ?revision(&stored),
         "the cache held another entry than the database; it was evicted. Report it, and serve without REDIS_URL"
     );
-    guard.chores.leave(Chore::Evict(key));
+    guard.background_ops.enqueue(CacheTask::Evict(key));
 }
 
 /// Whether a read that begins now would get this payload.
-async fn still_answers(guard: &WriteGuard, key: &Key, payload: &Payload) -> bool {
-    let (Some(link), Some(_)) = (guard.links.current(), guard.lease.get()) else { return false };
-    let Ok(Some(bytes)) = link.get(key).await else { return false };
+async fn is_still_served(guard: &CacheCoordinator, key: &Key, payload: &Payload) -> bool {
+    let (Some(connection), Some(_)) = (guard.reconnector.current(), guard.lease.get()) else {
+        return false;
+    };
+    let Ok(Some(bytes)) = connection.get(key).await else { return false };
     let Ok(found) = Payload::decode(key, &bytes) else { return false };
     found == *payload
-        && guard
-            .lease
-            .get()
-            .is_some_and(|lease| lease.counts(&found, &link, &guard.times, BootInstant::now()))
+        && guard.lease.get().is_some_and(|lease| {
+            lease.is_current(&found, &connection, &guard.times, BootInstant::now())
+        })
 }

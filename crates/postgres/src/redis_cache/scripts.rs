@@ -14,13 +14,13 @@ static TOKEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scri
 static FILL: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/fill.lua")));
 
 /// All but the one that is run once per connection.
-pub(super) fn used_often() -> [&'static Script; 4] {
+pub(super) fn preloaded() -> [&'static Script; 4] {
     [&MARK, &UNMARK, &TOKEN, &FILL]
 }
 
 /// What lies in Redis under a key: what is cached, the token of a fill under way, and the marks of writes. Redis wants the names of all
 /// that a script uses: it checks a user's rights by them.
-pub(super) fn names(key: &[u8]) -> [Vec<u8>; 3] {
+pub(super) fn redis_keys(key: &[u8]) -> [Vec<u8>; 3] {
     [&b"kv:"[..], b"kvt:", b"kvm:"].map(|prefix| [prefix, key].concat())
 }
 
@@ -32,23 +32,24 @@ fn call(script: &Script, keys: &[Vec<u8>]) -> Cmd {
     command
 }
 
-/// Sets a write's mark on keys, for so many milliseconds, unless Redis's time is after `too_late`.
+/// Sets a write's mark on keys, for so many milliseconds, unless Redis's time is after `deadline`.
 pub(super) fn mark<'a>(
     instance: &str,
     keys: impl Iterator<Item = &'a [u8]>,
     mark: &str,
     ttl: u64,
-    too_late: u64,
+    deadline: u64,
 ) -> Cmd {
-    let keys: Vec<_> = std::iter::once(INSTANCE_KEY.into()).chain(keys.flat_map(names)).collect();
+    let keys: Vec<_> =
+        std::iter::once(INSTANCE_KEY.into()).chain(keys.flat_map(redis_keys)).collect();
     let mut call = call(&MARK, &keys);
-    call.arg(instance).arg(mark).arg(ttl).arg(too_late);
+    call.arg(instance).arg(mark).arg(ttl).arg(deadline);
     call
 }
 
 /// Removes marks, each from its key.
 pub(super) fn unmark<'a>(marks: impl Iterator<Item = (&'a [u8], &'a str)>) -> Cmd {
-    let (keys, marks): (Vec<_>, Vec<_>) = marks.map(|(key, mark)| (names(key), mark)).unzip();
+    let (keys, marks): (Vec<_>, Vec<_>) = marks.map(|(key, mark)| (redis_keys(key), mark)).unzip();
     let mut call = call(&UNMARK, &keys.concat());
     call.arg(marks);
     call
@@ -56,16 +57,16 @@ pub(super) fn unmark<'a>(marks: impl Iterator<Item = (&'a [u8], &'a str)>) -> Cm
 
 /// Asks for the right to fill a key, for so many milliseconds.
 pub(super) fn token(instance: &str, key: &[u8], token: &str, ttl: u64) -> Cmd {
-    let [_, of_token, of_marks] = names(key);
-    let mut call = call(&TOKEN, &[INSTANCE_KEY.into(), of_token, of_marks]);
+    let [_, token_key, markers_key] = redis_keys(key);
+    let mut call = call(&TOKEN, &[INSTANCE_KEY.into(), token_key, markers_key]);
     call.arg(instance).arg(token).arg(ttl);
     call
 }
 
 /// Stores a payload under the token of its miss, for so many milliseconds.
 pub(super) fn fill(instance: &str, key: &[u8], token: &str, ttl: u64, payload: &[u8]) -> Cmd {
-    let [value, of_token, of_marks] = names(key);
-    let mut call = call(&FILL, &[INSTANCE_KEY.into(), value, of_token, of_marks]);
+    let [value, token_key, markers_key] = redis_keys(key);
+    let mut call = call(&FILL, &[INSTANCE_KEY.into(), value, token_key, markers_key]);
     call.arg(instance).arg(token).arg(ttl).arg(payload);
     call
 }
@@ -76,7 +77,7 @@ pub(super) enum ScriptReply {
     /// It did what it is for.
     Done,
     /// It may not: a mark stands, a token is gone, or it came too late.
-    Refused,
+    Rejected,
     /// The data is not the one that the connection began with: it was flushed or replaced.
     OtherInstance,
 }
@@ -85,7 +86,7 @@ impl ScriptReply {
     pub(super) const fn from_number(number: i64) -> Self {
         match number {
             1 => Self::Done,
-            0 => Self::Refused,
+            0 => Self::Rejected,
             _ => Self::OtherInstance,
         }
     }

@@ -1,13 +1,14 @@
-//! `Cached`: the Store. Single keys are read through Redis; pages, and reads of many keys, are snapshots of the backing store's, so they
-//! go to it, and so does every write, once it is under cover. A node without Redis needs it too: others may have one.
+//! `CachedStore`: the Store. Single keys are read through Redis; pages, and reads of many keys, are
+//! snapshots of the backing store's, so they go to it, and so does every write, once it is under
+//! cover. A node without Redis needs it too: others may have one.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::{
-    BackingStore, Budget, CacheStatus, Capabilities, Checkpoint, Cover, Held, OpenError, Status,
-    Store, StoreError, hold_entry,
+    BackingStore, Budget, CacheStatus, CacheWriteGuard, Capabilities, Checkpoint, OpenError,
+    Reserved, Status, Store, StoreError, reserve_for_entry,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -16,30 +17,30 @@ use kvstore_types::{
 use tokio::task::AbortHandle;
 
 use super::{
-    background_ops::{BackgroundOps, Chore},
+    background_ops::{BackgroundOps, CacheTask},
     config::CacheConfig,
     connection::Connection,
     fence_keeper,
+    id_generator::IdGenerator,
     lease::Lease,
     metrics::CacheMetrics,
-    names::Names,
     payload::{self, Payload},
     reconnect::Reconnector,
     sampled_audit::SampledAudit,
     scripts::ScriptReply,
-    write_guard::WriteGuard,
+    write_guard::CacheCoordinator,
 };
 use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_VALUE_BYTES_MAX};
 
 /// A store with a cache before it.
-pub(crate) struct Cached {
-    guard: Arc<WriteGuard>,
-    compare: SampledAudit,
+pub(crate) struct CachedStore {
+    guard: Arc<CacheCoordinator>,
+    audit: SampledAudit,
     budget: Budget,
     tasks: [AbortHandle; 2],
 }
 
-impl Cached {
+impl CachedStore {
     /// Starts the tasks of a cache. Redis need not be there.
     pub(crate) fn start(
         backing_store: Arc<dyn BackingStore>,
@@ -47,20 +48,22 @@ impl Cached {
     ) -> Result<Self, OpenError> {
         let metrics =
             if config.url.is_some() { CacheMetrics::default() } else { CacheMetrics::none() };
-        let names = Arc::new(Names::new().map_err(|error| OpenError::Cache(error.to_string()))?);
-        let links = Arc::new(Reconnector::new(config, Arc::clone(&names), metrics.clone())?);
-        let (chores, doer) = BackgroundOps::new(Arc::clone(&links), metrics.clone());
-        let connected = (Arc::clone(&links), chores);
+        let ids =
+            Arc::new(IdGenerator::new().map_err(|error| OpenError::Cache(error.to_string()))?);
+        let reconnector = Arc::new(Reconnector::new(config, Arc::clone(&ids), metrics.clone())?);
+        let (background_ops, worker) =
+            BackgroundOps::new(Arc::clone(&reconnector), metrics.clone());
+        let connected = (Arc::clone(&reconnector), background_ops);
         let guard =
-            Arc::new(WriteGuard::new(backing_store, config.times, connected, names, metrics));
+            Arc::new(CacheCoordinator::new(backing_store, config.times, connected, ids, metrics));
         // It ends by itself, once all that was left is done.
-        tokio::spawn(doer.run());
+        tokio::spawn(worker.run());
         let tasks = [
-            tokio::spawn(links.keep()).abort_handle(),
-            tokio::spawn(fence_keeper::keep(Arc::clone(&guard))).abort_handle(),
+            tokio::spawn(reconnector.run()).abort_handle(),
+            tokio::spawn(fence_keeper::maintain_fence(Arc::clone(&guard))).abort_handle(),
         ];
         Ok(Self {
-            compare: SampledAudit::new(config.times.compare_one_in),
+            audit: SampledAudit::new(config.times.compare_one_in),
             guard,
             budget: config.budget.clone(),
             tasks,
@@ -72,82 +75,82 @@ impl Cached {
     }
 
     /// What lies under a key, if it is sound and of this store. Damage is evicted.
-    async fn look_up(&self, link: &Arc<Connection>, key: &Key) -> Option<Found> {
-        let answer = link.get(key).await;
-        let Some(bytes) = self.guard.links.checked(link, answer)? else {
-            return Some(Found::Nothing);
+    async fn look_up(&self, connection: &Arc<Connection>, key: &Key) -> Option<CacheLookup> {
+        let reply = connection.get(key).await;
+        let Some(bytes) = self.guard.reconnector.check_reply(connection, reply)? else {
+            return Some(CacheLookup::Miss);
         };
         match Payload::decode(key, &bytes) {
             // Where the budget has no room for it the backing store is asked, and says so.
             Ok(Payload { entry, store, epoch }) => {
-                match entry.map(|entry| hold_entry(&self.budget, entry)).transpose() {
-                    Ok(entry) => Some(Found::Payload(Payload { entry, store, epoch })),
-                    Err(_) => Some(Found::Nothing),
+                match entry.map(|entry| reserve_for_entry(&self.budget, entry)).transpose() {
+                    Ok(entry) => Some(CacheLookup::Payload(Payload { entry, store, epoch })),
+                    Err(_) => Some(CacheLookup::Miss),
                 }
             }
             Err(error) => {
                 self.guard.metrics.errors.increment(1);
                 tracing::debug!(%error, key = ?key, "what is cached can't be used");
-                self.guard.chores.leave(Chore::Evict(key.clone()));
-                Some(Found::Nothing)
+                self.guard.background_ops.enqueue(CacheTask::Evict(key.clone()));
+                Some(CacheLookup::Miss)
             }
         }
     }
 
     async fn read_through(
         &self,
-        link: &Arc<Connection>,
+        connection: &Arc<Connection>,
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
-        let WriteGuard { lease, times, metrics, .. } = &*self.guard;
-        if !lease.get().is_some_and(|lease| lease.vouches(link, times, BootInstant::now())) {
+        let CacheCoordinator { lease, times, metrics, .. } = &*self.guard;
+        if !lease.get().is_some_and(|lease| lease.is_valid(connection, times, BootInstant::now())) {
             metrics.bypassed.increment(1);
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         }
-        if let Some(Found::Payload(payload)) = self.look_up(link, key).await
+        if let Some(CacheLookup::Payload(payload)) = self.look_up(connection, key).await
             // The lease at this moment, when the answer is here, not the one from before the question.
-            && lease.get().is_some_and(|lease| lease.counts(&payload, link, times, BootInstant::now()))
+            && lease.get().is_some_and(|lease| lease.is_current(&payload, connection, times, BootInstant::now()))
         {
             metrics.hits.increment(1);
-            self.compare.maybe(&self.guard, key, &payload);
+            self.audit.sample(&self.guard, key, &payload);
             return Ok(project(payload.entry, projection));
         }
         metrics.misses.increment(1);
         // The epoch is taken before the token, and the token before the read: what is filled in is not newer than it says.
-        let (Some(seen), Projection::Full) = (lease.get(), projection) else {
+        let (Some(fill_lease), Projection::Full) = (lease.get(), projection) else {
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         };
-        let token = self.token(link, key).await;
+        let token = self.token(connection, key).await;
         let entry = self.backing_store().read(key, projection, Consistency::Linearizable).await?;
         if let Some(token) = token {
-            self.fill(key, &seen, entry.as_ref(), token);
+            self.fill(key, &fill_lease, entry.as_ref(), token);
         }
         Ok(entry)
     }
 
     /// The right to fill a key.
-    async fn token(&self, link: &Arc<Connection>, key: &Key) -> Option<String> {
-        if !link.is_roomy() {
-            self.guard.metrics.fills_refused.increment(1);
+    async fn token(&self, connection: &Arc<Connection>, key: &Key) -> Option<String> {
+        if !connection.has_free_memory() {
+            self.guard.metrics.fills_rejected.increment(1);
             return None;
         }
-        let token = self.guard.names.next();
-        let answer = link.token(key, &token).await;
-        match self.guard.links.checked(link, answer)? {
+        let token = self.guard.ids.next();
+        let reply = connection.token(key, &token).await;
+        match self.guard.reconnector.check_reply(connection, reply)? {
             ScriptReply::Done => Some(token),
-            ScriptReply::Refused => {
-                self.guard.metrics.fills_refused.increment(1);
+            ScriptReply::Rejected => {
+                self.guard.metrics.fills_rejected.increment(1);
                 None
             }
             ScriptReply::OtherInstance => {
-                self.guard.links.give_up(link, super::REPLACED);
+                self.guard.reconnector.disconnect(connection, super::REPLACED);
                 None
             }
         }
     }
 
-    fn fill(&self, key: &Key, seen: &Lease, entry: Option<&Entry>, token: String) {
+    fn fill(&self, key: &Key, lease: &Lease, entry: Option<&Entry>, token: String) {
         let found: Option<(_, &Bytes)> = match entry {
             None => None,
             Some(entry @ Entry { value: Some(value), .. })
@@ -157,29 +160,37 @@ impl Cached {
             }
             Some(_) => return,
         };
-        let kept =
-            seen.keeps(found.and_then(|(entry, _)| entry.header.expires_at), BootInstant::now());
-        if kept < Duration::from_millis(1) {
+        let ttl = lease
+            .cache_ttl(found.and_then(|(entry, _)| entry.header.expires_at), BootInstant::now());
+        if ttl < Duration::from_millis(1) {
             return;
         }
-        let payload = payload::encode(key, seen.fence.store, seen.fence.epoch, found);
-        self.guard.chores.leave(Chore::Fill { key: key.clone(), payload, token, kept });
+        let payload = payload::encode(key, lease.fence.store, lease.fence.epoch, found);
+        self.guard.background_ops.enqueue(CacheTask::Fill {
+            key: key.clone(),
+            payload,
+            token,
+            ttl,
+        });
     }
 
     /// Brings a write of these keys under cover.
-    async fn cover(
+    async fn protect_write(
         &self,
         keys: impl Iterator<Item = &Key> + Send,
-    ) -> Result<Box<dyn Cover>, StoreError> {
+    ) -> Result<Box<dyn CacheWriteGuard>, StoreError> {
         // Without Redis there is nowhere to mark them.
-        let keys =
-            if self.guard.links.has_redis() { keys.cloned().collect() } else { Arc::default() };
-        Ok(Box::new(self.guard.cover(keys).await?))
+        let keys = if self.guard.reconnector.has_redis() {
+            keys.cloned().collect()
+        } else {
+            Arc::default()
+        };
+        Ok(Box::new(self.guard.prepare_write(keys).await?))
     }
 }
 
-enum Found {
-    Nothing,
+enum CacheLookup {
+    Miss,
     Payload(Payload),
 }
 
@@ -191,15 +202,15 @@ fn project(entry: Option<Entry>, projection: Projection) -> Option<Entry> {
 }
 
 #[async_trait]
-impl Store for Cached {
+impl Store for CachedStore {
     async fn read(
         &self,
         key: &Key,
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        if let Some(link) = self.guard.links.current() {
-            return self.read_through(&link, key, projection).await;
+        if let Some(connection) = self.guard.reconnector.current() {
+            return self.read_through(&connection, key, projection).await;
         }
         self.guard.metrics.bypassed.increment(1);
         self.backing_store().read(key, projection, consistency).await
@@ -209,7 +220,7 @@ impl Store for Cached {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
         self.backing_store().read_many(keys, consistency).await
     }
 
@@ -217,13 +228,13 @@ impl Store for Cached {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
+    ) -> Result<Reserved<Page>, StoreError> {
         self.backing_store().read_range(scan, consistency).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let cover = self.cover(batch.items().iter().map(|item| &item.key)).await?;
-        self.backing_store().write_under(batch, cover).await
+        let protection = self.protect_write(batch.items().iter().map(|item| &item.key)).await?;
+        self.backing_store().write_guarded(batch, protection).await
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
@@ -231,8 +242,8 @@ impl Store for Cached {
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        let cover = self.cover(batch.items().iter().map(|item| &item.key)).await?;
-        self.backing_store().restore_under(batch, cover).await
+        let protection = self.protect_write(batch.items().iter().map(|item| &item.key)).await?;
+        self.backing_store().restore_guarded(batch, protection).await
     }
 
     fn applied_revision(&self) -> Revision {
@@ -247,9 +258,12 @@ impl Store for Cached {
         let cache = || CacheStatus {
             backend: "redis",
             state: self.guard.state().as_str(),
-            latency: self.guard.links.latency(),
+            latency: self.guard.reconnector.latency(),
         };
-        Status { cache: self.guard.links.has_redis().then(cache), ..self.backing_store().status() }
+        Status {
+            cache: self.guard.reconnector.has_redis().then(cache),
+            ..self.backing_store().status()
+        }
     }
 
     async fn probe(&self) -> Result<Duration, StoreError> {
@@ -259,10 +273,10 @@ impl Store for Cached {
     async fn shutdown(&self) -> Result<(), StoreError> {
         self.tasks.iter().for_each(AbortHandle::abort);
         // The last writes end with the backing store: only then can their marks go, and this node.
-        let ended = self.backing_store().shutdown().await;
-        self.guard.chores.done(self.guard.times.answer).await;
+        let result = self.backing_store().shutdown().await;
+        self.guard.background_ops.flush(self.guard.times.reply_timeout).await;
         self.guard.leave().await;
-        ended
+        result
     }
 
     async fn failed(&self) -> String {
@@ -270,7 +284,7 @@ impl Store for Cached {
     }
 }
 
-impl Drop for Cached {
+impl Drop for CachedStore {
     fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_conformance::{EAGER, Fixture, START, Stop};
+use kvstore_conformance::{CaseError, EAGER_RECLAIM_INTERVAL, Fixture, START};
 use kvstore_postgres::{
     CacheConfig, Pooling, PostgresConfig, distribute_postgres, migrate_postgres, open_cached,
     open_postgres_at,
@@ -22,16 +22,16 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_postgres::NoTls;
 
 use crate::cache::{
-    node::{Node, times_of_cases},
-    redis::OfOneCase,
+    node::{CacheNode, conformance_times},
+    redis::PooledRedis,
 };
 
-const GIVEN: &str = "KVSTORE_TEST_DATABASE_URL";
+const DATABASE_URL_VAR: &str = "KVSTORE_TEST_DATABASE_URL";
 /// What kvstore makes in a database.
-const REMOVE: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
+const DROP_TABLES: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
 
 /// Empties a database of the tests for the next case: making a database and its tables takes longer than most cases.
-const EMPTY: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes; ALTER SEQUENCE kv_revision RESTART; \
+const EMPTY_TABLES: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes; ALTER SEQUENCE kv_revision RESTART; \
     UPDATE kv_fence SET store = store + 1, epoch = 1, is_open = false, instance = ''";
 
 /// Where it has Citus, the table is distributed.
@@ -44,51 +44,52 @@ pub(crate) const LOOK_DISTRIBUTED: &str = "INSERT INTO pg_extension (oid, extnam
     CREATE FUNCTION get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT hashtext($2)::bigint & 3'";
 
 /// Whether the database is somebody's own, of whatever make.
-pub(crate) fn is_given() -> bool {
-    std::env::var(GIVEN).is_ok()
+pub(crate) fn is_external() -> bool {
+    std::env::var(DATABASE_URL_VAR).is_ok()
 }
 
 pub(crate) struct Postgres {
     reclaim_every: Option<Duration>,
-    cache: Option<OfOneCase>,
+    cache: Option<PooledRedis>,
     /// Whether the store reaches its database through a pooler in transaction mode.
     is_pooled: bool,
     /// Whether its table looks distributed.
     is_distributed: bool,
     clock: Arc<ManualClock>,
-    opened: Mutex<Option<Opened>>,
+    opened: Mutex<Option<OpenedStore>>,
 }
 
-struct Opened {
-    home: Home,
+struct OpenedStore {
+    database: TestDatabase,
     store: Option<Arc<dyn Store>>,
 }
 
-enum Home {
+enum TestDatabase {
     /// A database of its own.
-    Own { server: Arc<kvstore_testkit::Postgres>, url: String, looks_distributed: bool },
+    Dedicated { server: Arc<kvstore_testkit::Postgres>, url: String, looks_distributed: bool },
     /// The one database there is: one case after the other.
-    Given { url: String, _turn: OwnedMutexGuard<()> },
+    External { url: String, _lock: OwnedMutexGuard<()> },
 }
 
 static CASES: AtomicU32 = AtomicU32::new(0);
 /// Databases that cases have left, and whether their table looks distributed.
-static LEFT: std::sync::Mutex<Vec<(String, bool)>> = std::sync::Mutex::new(Vec::new());
+static IDLE_DATABASES: std::sync::Mutex<Vec<(String, bool)>> = std::sync::Mutex::new(Vec::new());
 
-fn left() -> std::sync::MutexGuard<'static, Vec<(String, bool)>> {
-    LEFT.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+fn idle_databases() -> std::sync::MutexGuard<'static, Vec<(String, bool)>> {
+    IDLE_DATABASES.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-impl Home {
-    async fn make(is_own: bool, looks_distributed: bool) -> Result<Self, Stop> {
-        static TURNS: std::sync::LazyLock<Arc<Mutex<()>>> = std::sync::LazyLock::new(Arc::default);
-        if let Some(url) = std::env::var(GIVEN).ok().filter(|_| !is_own) {
-            let turn = Arc::clone(&TURNS).lock_owned().await;
-            let ended = Command::new("psql")
-                .args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-c", REMOVE, &url])
+impl TestDatabase {
+    async fn acquire(is_dedicated: bool, looks_distributed: bool) -> Result<Self, CaseError> {
+        static EXTERNAL_LOCK: std::sync::LazyLock<Arc<Mutex<()>>> =
+            std::sync::LazyLock::new(Arc::default);
+        if let Some(url) = std::env::var(DATABASE_URL_VAR).ok().filter(|_| !is_dedicated) {
+            let lock = Arc::clone(&EXTERNAL_LOCK).lock_owned().await;
+            let status = Command::new("psql")
+                .args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-c", DROP_TABLES, &url])
                 .status()?;
-            if !ended.success() {
-                return Err(Stop::Failed(format!("psql failed on {GIVEN}")));
+            if !status.success() {
+                return Err(CaseError::Failed(format!("psql failed on {DATABASE_URL_VAR}")));
             }
             let counted = Command::new("psql")
                 .args(["-X", "-q", "-A", "-t", "-c", HAS_CITUS, &url])
@@ -96,36 +97,39 @@ impl Home {
             if counted.stdout.starts_with(b"1") {
                 distribute_postgres(PostgresConfig::from_url(&url)?).await?;
             }
-            return Ok(Self::Given { url, _turn: turn });
+            return Ok(Self::External { url, _lock: lock });
         }
         let server = blocking(kvstore_testkit::Postgres::shared).await?;
         let found = {
-            let mut left = left();
-            left.iter()
+            let mut idle = idle_databases();
+            idle.iter()
                 .position(|(_, distributed)| *distributed == looks_distributed)
-                .map(|at| left.swap_remove(at).0)
+                .map(|at| idle.swap_remove(at).0)
         };
         if let Some(name) = found {
-            return Ok(Self::Own { url: server.url(&name), server, looks_distributed });
+            return Ok(Self::Dedicated { url: server.url(&name), server, looks_distributed });
         }
-        let maker = Arc::clone(&server);
-        let home =
-            Self::Own { url: blocking(move || maker.database()).await?, server, looks_distributed };
+        let creator = Arc::clone(&server);
+        let database = Self::Dedicated {
+            url: blocking(move || creator.database()).await?,
+            server,
+            looks_distributed,
+        };
         if looks_distributed {
-            home.look_distributed().await?;
+            database.look_distributed().await?;
         }
-        Ok(home)
+        Ok(database)
     }
 
     fn url(&self) -> &str {
         match self {
-            Self::Own { url, .. } | Self::Given { url, .. } => url,
+            Self::Dedicated { url, .. } | Self::External { url, .. } => url,
         }
     }
 
     /// Makes the tables, and what tells that one of them is distributed.
-    async fn look_distributed(&self) -> Result<(), Stop> {
-        let Self::Own { server, url, .. } = self else { return Ok(()) };
+    async fn look_distributed(&self) -> Result<(), CaseError> {
+        let Self::Dedicated { server, url, .. } = self else { return Ok(()) };
         migrate_postgres(PostgresConfig::from_url(url)?).await?;
         let (server, name) = (Arc::clone(server), self.name().to_owned());
         blocking(move || server.sql(&name, LOOK_DISTRIBUTED)).await.map(drop)
@@ -135,54 +139,57 @@ impl Home {
         self.url().rsplit('/').next().expect("a name")
     }
 
-    async fn remove(self) -> Result<(), Stop> {
+    async fn remove(self) -> Result<(), CaseError> {
         let name = self.name().to_owned();
-        let Self::Own { server, .. } = self else { return Ok(()) };
+        let Self::Dedicated { server, .. } = self else { return Ok(()) };
         blocking(move || server.sql("postgres", &format!("DROP DATABASE {name} WITH (FORCE)")))
             .await
             .map(drop)
     }
 
     /// Leaves the database to another case, empty and under another name: what a case left running must not find it.
-    async fn leave(self) -> Result<(), Stop> {
+    async fn release(self) -> Result<(), CaseError> {
         let name = self.name().to_owned();
-        let Self::Own { server, looks_distributed, .. } = self else { return Ok(()) };
+        let Self::Dedicated { server, looks_distributed, .. } = self else { return Ok(()) };
         let next = format!("case_{}", CASES.fetch_add(1, Ordering::Relaxed));
-        let shut = format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false");
+        let disallow = format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false");
         let rename = format!(
             "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE datname = '{name}'; \
              ALTER DATABASE {name} RENAME TO {next}; ALTER DATABASE {next} ALLOW_CONNECTIONS true"
         );
         let url = server.url("postgres");
-        if execute(&url, &[&shut, &rename]).await.is_err() {
+        if execute(&url, &[&disallow, &rename]).await.is_err() {
             // A session of the case may still be in the way. What fails twice is told.
             execute(&url, &[&rename]).await?;
         }
-        execute(&server.url(&next), &[EMPTY]).await?;
-        left().push((next, looks_distributed));
+        execute(&server.url(&next), &[EMPTY_TABLES]).await?;
+        idle_databases().push((next, looks_distributed));
         Ok(())
     }
 }
 
 /// Runs SQL in a session of its own: a step is one transaction.
-async fn execute(url: &str, steps: &[&str]) -> Result<(), Stop> {
+async fn execute(url: &str, steps: &[&str]) -> Result<(), CaseError> {
     // As text an error says no more than "db error".
-    let told =
-        |what: &str, error: tokio_postgres::Error| Stop::Failed(format!("{what}: {error:?}"));
+    let failed = |context: &str, error: tokio_postgres::Error| {
+        CaseError::Failed(format!("{context}: {error:?}"))
+    };
     let (session, connection) =
-        tokio_postgres::connect(url, NoTls).await.map_err(|error| told(url, error))?;
-    let driven = tokio::spawn(connection);
+        tokio_postgres::connect(url, NoTls).await.map_err(|error| failed(url, error))?;
+    let driver_task = tokio::spawn(connection);
     for step in steps {
-        session.batch_execute(step).await.map_err(|error| told(step, error))?;
+        session.batch_execute(step).await.map_err(|error| failed(step, error))?;
     }
     drop(session);
-    driven.await?.map_err(|error| told("the end of a session", error))
+    driver_task.await?.map_err(|error| failed("the end of a session", error))
 }
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
-) -> Result<T, Stop> {
-    tokio::task::spawn_blocking(work).await?.map_err(|error| Stop::Failed(format!("{error:#}")))
+) -> Result<T, CaseError> {
+    tokio::task::spawn_blocking(work)
+        .await?
+        .map_err(|error| CaseError::Failed(format!("{error:#}")))
 }
 
 /// The pooler that all cases share. Fewer connections than clients, so that they do change hands.
@@ -207,52 +214,54 @@ impl Postgres {
 
     /// The same through PgBouncer in transaction mode, while expired entries are removed as soon as they can be.
     pub(crate) fn pooled() -> Arc<dyn Fixture> {
-        Arc::new(Self { is_pooled: true, ..Self::new(EAGER, None) })
+        Arc::new(Self { is_pooled: true, ..Self::new(EAGER_RECLAIM_INTERVAL, None) })
     }
 
     /// The same over a table that looks distributed, while expired entries are removed as soon as they can be.
     pub(crate) fn distributed() -> Arc<dyn Fixture> {
-        Arc::new(Self { is_distributed: true, ..Self::new(EAGER, None) })
+        Arc::new(Self { is_distributed: true, ..Self::new(EAGER_RECLAIM_INTERVAL, None) })
     }
 
-    fn new(reclaim_every: Option<Duration>, cache: Option<OfOneCase>) -> Self {
+    fn new(reclaim_every: Option<Duration>, cache: Option<PooledRedis>) -> Self {
         let (clock, opened) = (Arc::new(ManualClock::at(START)), Mutex::new(None));
         Self { reclaim_every, cache, is_pooled: false, is_distributed: false, clock, opened }
     }
 
     /// The same behind a cache of its own.
     pub(crate) fn cached() -> Arc<dyn Fixture> {
-        Arc::new(Self::new(None, Some(OfOneCase::get())))
+        Arc::new(Self::new(None, Some(PooledRedis::get())))
     }
 
-    async fn open(&self, url: &str) -> Result<Arc<dyn Store>, Stop> {
+    async fn open(&self, url: &str) -> Result<Arc<dyn Store>, CaseError> {
         let mut config = self.config(url)?;
         config.reclaim_every = self.reclaim_every;
         let store = open_postgres_at(config, self.clock.clone()).await?;
         let Some(redis) = &self.cache else { return Ok(store) };
-        let config = CacheConfig { times: times_of_cases(), ..CacheConfig::new(redis.url()) };
-        let node = Node { store: open_cached(store, &config)? };
-        node.becomes("on").await;
+        let config = CacheConfig { times: conformance_times(), ..CacheConfig::new(redis.url()) };
+        let node = CacheNode { store: open_cached(store, &config)? };
+        node.wait_for_state("on").await;
         Ok(node.store)
     }
 
-    fn config(&self, url: &str) -> Result<PostgresConfig, Stop> {
+    fn config(&self, url: &str) -> Result<PostgresConfig, CaseError> {
         if !self.is_pooled {
             return Ok(PostgresConfig::from_url(url)?);
         }
         let name = url.rsplit('/').next().unwrap_or_default();
-        let through = pooler().map_err(|error| Stop::Failed(format!("{error:#}")))?.url(name);
+        let through = pooler().map_err(|error| CaseError::Failed(format!("{error:#}")))?.url(name);
         let mut config = PostgresConfig::from_url(&through)?;
         config.pooling = Pooling::Transaction;
         Ok(config)
     }
 
     /// Another store on the data of the first.
-    async fn another(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn open_another(&self) -> Result<Arc<dyn Store>, CaseError> {
         let opened = self.opened.lock().await;
-        let home =
-            &opened.as_ref().ok_or_else(|| Stop::Failed("no store was opened before".into()))?.home;
-        self.open(home.url()).await
+        let database = &opened
+            .as_ref()
+            .ok_or_else(|| CaseError::Failed("no store was opened before".into()))?
+            .database;
+        self.open(database.url()).await
     }
 }
 
@@ -271,44 +280,47 @@ impl Fixture for Postgres {
         &self.clock
     }
 
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         let mut opened = self.opened.lock().await;
         if opened.is_none() {
             // A pooler stands before the server of the tests, and a database of somebody's own is as it is.
-            let home =
-                Home::make(self.is_pooled || self.is_distributed, self.is_distributed).await?;
-            *opened = Some(Opened { home, store: None });
+            let database =
+                TestDatabase::acquire(self.is_pooled || self.is_distributed, self.is_distributed)
+                    .await?;
+            *opened = Some(OpenedStore { database, store: None });
         }
         let opened = opened.as_mut().expect("it was just made");
         if opened.store.is_none() {
-            opened.store = Some(self.open(opened.home.url()).await?);
+            opened.store = Some(self.open(opened.database.url()).await?);
         }
         Ok(opened.store.clone().expect("it was just opened"))
     }
 
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let mut opened = self.opened.lock().await;
         let Some(opened) = opened.as_mut() else { return Ok(None) };
         if let Some(store) = opened.store.take() {
             store.shutdown().await?;
         }
-        let store = self.open(opened.home.url()).await?;
+        let store = self.open(opened.database.url()).await?;
         opened.store = Some(Arc::clone(&store));
         Ok(Some(store))
     }
 
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         // What a killed node leaves is what it committed: another one opens beside it.
-        self.another().await.map(Some)
+        self.open_another().await.map(Some)
     }
 
-    async fn second(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
-        self.another().await.map(Some)
+    async fn second_node(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
+        self.open_another().await.map(Some)
     }
 
-    async fn close(&self) -> Result<(), Stop> {
-        let Some(Opened { home, store }) = self.opened.lock().await.take() else { return Ok(()) };
+    async fn close(&self) -> Result<(), CaseError> {
+        let Some(OpenedStore { database, store }) = self.opened.lock().await.take() else {
+            return Ok(());
+        };
         // Where no store was opened there may be no tables.
-        if store.is_none() { home.remove().await } else { home.leave().await }
+        if store.is_none() { database.remove().await } else { database.release().await }
     }
 }

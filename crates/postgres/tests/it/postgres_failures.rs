@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use kvstore_postgres::{PostgresConfig, open_postgres};
 use kvstore_storage::{Reason, Store, StoreError, StoreState};
-use kvstore_testkit::{Postgres, PostgresOptions, Proxy, Syncing};
+use kvstore_testkit::{Postgres, PostgresOptions, Proxy, SyncMode};
 use kvstore_types::{
     Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
 };
@@ -57,7 +57,7 @@ pub(crate) async fn value(store: &dyn Store, name: &str) -> Result<Option<String
 }
 
 /// Waits until a write is applied.
-async fn comes_back(store: &dyn Store, name: &str) {
+async fn wait_until_writable(store: &dyn Store, name: &str) {
     let applied = async {
         while !matches!(store.write(put(name, "1")).await, Ok(Outcome::Applied(_))) {
             kvstore_testkit::pause().await
@@ -67,9 +67,9 @@ async fn comes_back(store: &dyn Store, name: &str) {
 }
 
 #[test]
-fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
+fn store_survives_database_crash_without_data_loss_or_restart() {
     run(async {
-        let options = PostgresOptions { syncing: Syncing::On, ..PostgresOptions::default() };
+        let options = PostgresOptions { sync_mode: SyncMode::On, ..PostgresOptions::default() };
         let postgres = Arc::new(
             tokio::task::spawn_blocking(|| Postgres::start(options))
                 .await
@@ -83,17 +83,17 @@ fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
                 .map(|task| {
                     let store = Arc::clone(&store);
                     tokio::spawn(async move {
-                        let mut told = Vec::new();
+                        let mut results = Vec::new();
                         for number in 0.. {
                             let name = format!("{round}-{task}-{number:05}");
-                            let answer = store.write(put(&name, "x")).await.map(drop);
-                            let ended = answer.is_err();
-                            told.push((name, answer));
-                            if ended {
+                            let result = store.write(put(&name, "x")).await.map(drop);
+                            let done = result.is_err();
+                            results.push((name, result));
+                            if done {
                                 break;
                             }
                         }
-                        told
+                        results
                     })
                 })
                 .collect();
@@ -102,8 +102,8 @@ fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
                 kvstore_testkit::pause().await;
             }
             let server = Arc::clone(&postgres);
-            let ended = move || if round == 1 { server.stop() } else { server.kill() };
-            tokio::task::spawn_blocking(ended).await.expect("a task").expect("an end");
+            let done = move || if round == 1 { server.stop() } else { server.kill() };
+            tokio::task::spawn_blocking(done).await.expect("a task").expect("an end");
             for writer in writers {
                 acknowledged.extend(writer.await.expect("a writer"));
             }
@@ -112,19 +112,23 @@ fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
                 "the probe of a database that is away"
             );
             assert_eq!(store.status().state, StoreState::Unreachable);
-            let refused = store.write(put("refused", "x")).await.expect_err("a refusal");
-            assert_eq!(refused.refused_for(), Some(Reason::DatabaseUnavailable), "{refused}");
+            let rejected = store.write(put("refused", "x")).await.expect_err("a refusal");
+            assert_eq!(
+                rejected.rejection_reason(),
+                Some(Reason::DatabaseUnavailable),
+                "{rejected}"
+            );
             let server = Arc::clone(&postgres);
-            tokio::task::spawn_blocking(move || server.start_again())
+            tokio::task::spawn_blocking(move || server.restart())
                 .await
                 .expect("a task")
                 .expect("a start");
-            comes_back(&*store, &format!("back-{round}")).await;
+            wait_until_writable(&*store, &format!("back-{round}")).await;
             assert_eq!(store.status().state, StoreState::Ready);
         }
-        for (name, answer) in acknowledged {
+        for (name, result) in acknowledged {
             let found = value(&*store, &name).await.expect("a read").is_some();
-            match answer {
+            match result {
                 Ok(()) => assert!(found, "{name} was acknowledged and is lost"),
                 Err(error) if error.is_not_applied() => {
                     assert!(!found, "{name} is there and got {error}")
@@ -143,13 +147,13 @@ const COMMIT_SENT: u8 = 2;
 const STATEMENT_LOST: u8 = 3;
 const STATEMENT_SENT: u8 = 4;
 /// Nothing is cut: the next BEGIN reaches the database misspelt.
-const BEGIN_SPOILT: u8 = 5;
+const BEGIN_CORRUPTED: u8 = 5;
 /// Nothing is cut: what goes to the database waits, from the next piece with the mark on.
 pub(crate) const HOLD: u8 = 6;
 /// It waits, until this is `FORWARD` again.
 pub(crate) const HELD: u8 = 7;
 /// A value that tells the proxy which statement is its own commit.
-pub(crate) const MARK: &str = "cut-off-here";
+pub(crate) const MARKER: &str = "cut-off-here";
 
 /// A proxy in front of the database; gives its port.
 pub(crate) async fn proxy(database: u16, mode: Arc<AtomicU8>) -> u16 {
@@ -160,57 +164,57 @@ pub(crate) async fn proxy(database: u16, mode: Arc<AtomicU8>) -> u16 {
             let mode = Arc::clone(&mode);
             tokio::spawn(async move {
                 let server = TcpStream::connect(("127.0.0.1", database)).await?;
-                pass(client, server, &mode).await
+                relay(client, server, &mode).await
             });
         }
     });
     port
 }
 
-async fn pass(
+async fn relay(
     mut client: TcpStream,
     mut server: TcpStream,
     mode: &AtomicU8,
 ) -> std::io::Result<()> {
-    let (mut asked, mut answered) = (vec![0; 65_536], vec![0; 65_536]);
+    let (mut request_buffer, mut response_buffer) = (vec![0; 65_536], vec![0; 65_536]);
     loop {
         tokio::select! {
-            read = client.read(&mut asked) => {
-                let bytes = asked.get_mut(..read?).expect("no more than was asked for");
+            read = client.read(&mut request_buffer) => {
+                let bytes = request_buffer.get_mut(..read?).expect("no more than was asked for");
                 if bytes.is_empty() {
                     return Ok(());
                 }
-                let armed = mode.load(Ordering::SeqCst);
-                if armed == HOLD && bytes.windows(MARK.len()).any(|part| part == MARK.as_bytes()) {
+                let current_mode = mode.load(Ordering::SeqCst);
+                if current_mode == HOLD && bytes.windows(MARKER.len()).any(|part| part == MARKER.as_bytes()) {
                     mode.store(HELD, Ordering::SeqCst);
                     while mode.load(Ordering::SeqCst) != FORWARD {
                         kvstore_testkit::pause().await;
                     }
                 }
-                if armed == BEGIN_SPOILT || armed == HOLD {
+                if current_mode == BEGIN_CORRUPTED || current_mode == HOLD {
                     let begin = bytes.windows(6).position(|part| part == b"BEGIN\0");
-                    if let Some(at) = begin.filter(|_| armed == BEGIN_SPOILT) {
+                    if let Some(at) = begin.filter(|_| current_mode == BEGIN_CORRUPTED) {
                         bytes.iter_mut().skip(at).take(5).for_each(|byte| *byte = b'X');
                         mode.store(FORWARD, Ordering::SeqCst);
                     }
                     server.write_all(bytes).await?;
                     continue;
                 }
-                let needle: &[u8] = if armed == COMMIT_LOST || armed == COMMIT_SENT { b"COMMIT\0" } else { MARK.as_bytes() };
-                let cuts = armed != FORWARD && bytes.windows(needle.len()).any(|part| part == needle);
-                if cuts {
+                let needle: &[u8] = if current_mode == COMMIT_LOST || current_mode == COMMIT_SENT { b"COMMIT\0" } else { MARKER.as_bytes() };
+                let should_cut = current_mode != FORWARD && bytes.windows(needle.len()).any(|part| part == needle);
+                if should_cut {
                     mode.store(FORWARD, Ordering::SeqCst);
                 }
-                if cuts && (armed == COMMIT_LOST || armed == STATEMENT_LOST) {
+                if should_cut && (current_mode == COMMIT_LOST || current_mode == STATEMENT_LOST) {
                     return Ok(());
                 }
                 server.write_all(bytes).await?;
-                if cuts {
+                if should_cut {
                     return Ok(());
                 }
             }
-            read = server.read(&mut answered) => {
-                let bytes = answered.get(..read?).expect("no more than was asked for");
+            read = server.read(&mut response_buffer) => {
+                let bytes = response_buffer.get(..read?).expect("no more than was asked for");
                 if bytes.is_empty() {
                     return Ok(());
                 }
@@ -221,7 +225,7 @@ async fn pass(
 }
 
 #[test]
-fn a_commit_whose_answer_was_lost_is_unknown() {
+fn commit_with_lost_response_has_unknown_outcome() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
@@ -230,20 +234,22 @@ fn a_commit_whose_answer_was_lost_is_unknown() {
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
         let direct = open(&url).await;
         proxied.write(put("before", "1")).await.expect("an answer");
-        for (name, cut) in [
+        for (name, cut_mode) in [
             ("lost", COMMIT_LOST),
             ("sent", COMMIT_SENT),
             ("lost-statement", STATEMENT_LOST),
             ("sent-statement", STATEMENT_SENT),
         ] {
             // With an idempotency key it takes a transaction; without, one statement.
-            let once = (cut == COMMIT_LOST || cut == COMMIT_SENT)
+            let idempotency_key = (cut_mode == COMMIT_LOST || cut_mode == COMMIT_SENT)
                 .then(|| IdempotencyKey::new(name).expect("a key"));
             let mutation =
-                Mutation::Put { value: Bytes::from_static(MARK.as_bytes()).into(), ttl: None };
-            let batch =
-                Arc::new(WriteBatch::one(Item { key: key(name), mutation, condition: None }, once));
-            mode.store(cut, Ordering::SeqCst);
+                Mutation::Put { value: Bytes::from_static(MARKER.as_bytes()).into(), ttl: None };
+            let batch = Arc::new(WriteBatch::one(
+                Item { key: key(name), mutation, condition: None },
+                idempotency_key,
+            ));
+            mode.store(cut_mode, Ordering::SeqCst);
             let error = proxied.write(batch).await.expect_err("no answer came");
             assert!(
                 matches!(error, StoreError::Unknown(_)),
@@ -256,12 +262,12 @@ fn a_commit_whose_answer_was_lost_is_unknown() {
             proxied.write(put(&format!("after-{number}"), "1")).await.expect("an answer");
         }
         for name in ["sent", "sent-statement"] {
-            let is_there = async {
+            let appears = async {
                 while value(&*direct, name).await.expect("a read").is_none() {
                     kvstore_testkit::pause().await;
                 }
             };
-            timeout(DEADLINE, is_there).await.expect("what was sent is applied");
+            timeout(DEADLINE, appears).await.expect("what was sent is applied");
         }
         for name in ["lost", "lost-statement"] {
             assert_eq!(value(&*direct, name).await.expect("a read"), None, "what was not sent");
@@ -271,7 +277,7 @@ fn a_commit_whose_answer_was_lost_is_unknown() {
 
 /// What is sent behind a BEGIN commits by itself where the BEGIN fails: it was reported as not applied.
 #[test]
-fn a_write_whose_begin_failed_alone_is_unknown() {
+fn write_has_unknown_outcome_if_only_begin_fails() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
@@ -283,7 +289,7 @@ fn a_write_whose_begin_failed_alone_is_unknown() {
         // With an idempotency key it takes a transaction.
         let batch =
             Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key"))));
-        mode.store(BEGIN_SPOILT, Ordering::SeqCst);
+        mode.store(BEGIN_CORRUPTED, Ordering::SeqCst);
         let error =
             store.write(Arc::clone(&batch)).await.expect_err("the transaction did not begin");
         assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy has spoilt a BEGIN");
@@ -293,23 +299,23 @@ fn a_write_whose_begin_failed_alone_is_unknown() {
             "what was sent behind it is applied"
         );
         assert!(matches!(error, StoreError::Unknown(_)), "a write that is applied got {error}");
-        let again = store.write(batch).await.expect("an answer");
+        let retried = store.write(batch).await.expect("an answer");
         assert!(
-            matches!(again, Outcome::Applied(ref applied) if applied.replayed),
-            "the repeat got {again:?}"
+            matches!(retried, Outcome::Applied(ref applied) if applied.replayed),
+            "the repeat got {retried:?}"
         );
     });
 }
 
 /// A restore set the sequence to the greatest revision that it knew, also where a writer had drawn a greater one meanwhile.
 #[test]
-fn a_restore_does_not_set_the_sequence_back() {
+fn restore_does_not_move_the_sequence_back() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let name = url.rsplit('/').next().expect("a name");
-        let drawn = postgres
+        let allocated = postgres
             .sql(name, "SELECT max(nextval('kv_revision')) FROM generate_series(1, 10)")
             .expect("an answer");
         let reach = |revision: &str| {
@@ -322,7 +328,7 @@ fn a_restore_does_not_set_the_sequence_back() {
         );
         assert_eq!(
             postgres.sql(name, "SELECT last_value FROM kv_revision").expect("an answer"),
-            drawn
+            allocated
         );
         assert_eq!(postgres.sql(name, &reach("70")).expect("an answer"), "70");
         assert_eq!(postgres.sql(name, "SELECT nextval('kv_revision')").expect("an answer"), "71");
@@ -330,7 +336,7 @@ fn a_restore_does_not_set_the_sequence_back() {
 }
 
 #[test]
-fn ten_nodes_that_start_at_once_make_the_tables_once() {
+fn concurrent_startups_run_each_migration_once() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
@@ -358,7 +364,7 @@ fn ten_nodes_that_start_at_once_make_the_tables_once() {
 
 /// A node with old connections to one primary and new ones to the other served both, and called itself ready.
 #[test]
-fn a_primary_that_nobody_shut_off_is_left_once_another_answers() {
+fn unfenced_old_primary_is_abandoned_once_new_primary_responds() {
     run(async {
         let first = Arc::new(
             tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()))
@@ -373,14 +379,15 @@ fn a_primary_that_nobody_shut_off_is_left_once_another_answers() {
             .await
             .expect("a task")
             .expect("the other");
-        let link = Proxy::start(first.port()).expect("a link");
-        let store = open(&url.replace(&first.port().to_string(), &link.port().to_string())).await;
+        let tcp_proxy = Proxy::start(first.port()).expect("a link");
+        let store =
+            open(&url.replace(&first.port().to_string(), &tcp_proxy.port().to_string())).await;
         store.write(put("where", "first")).await.expect("an answer");
-        link.lead_new_to(second.port());
+        tcp_proxy.route_new_connections_to(second.port());
         // Questions that are asked at once need new connections.
-        let answers = futures_util::future::join_all((0..8).map(|_| store.probe())).await;
-        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
-        assert!(link.accepted() > 1, "no connection was made");
+        let results = futures_util::future::join_all((0..8).map(|_| store.probe())).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert!(tcp_proxy.accepted() > 1, "no connection was made");
         for _ in 0..20 {
             assert_eq!(
                 value(&*store, "where").await.expect("an answer"),

@@ -9,16 +9,16 @@ use std::{
 };
 
 use kvstore_postgres::{PostgresConfig, open_postgres};
-use kvstore_storage::{OpenError, RefusalClass, Store, StoreError};
+use kvstore_storage::{OpenError, RejectionClass, Store, StoreError};
 use kvstore_testkit::Postgres;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
 use crate::postgres_failures::{
-    DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, open, proxy, put, run, value,
+    DEADLINE, FORWARD, HELD, HOLD, MARKER, cluster, open, proxy, put, run, value,
 };
 
-const SHORT: Duration = Duration::from_secs(1);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn database() -> (Arc<Postgres>, String) {
     let postgres = cluster().await;
@@ -26,9 +26,9 @@ async fn database() -> (Arc<Postgres>, String) {
     (postgres, url)
 }
 
-async fn impatient(url: &str) -> Arc<dyn Store> {
+async fn open_with_short_timeouts(url: &str) -> Arc<dyn Store> {
     let mut config = PostgresConfig::from_url(url).expect("a URL");
-    (config.write_max, config.arrival_max, config.connections) = (SHORT, SHORT, 2);
+    (config.write_max, config.arrival_max, config.connections) = (SHORT_TIMEOUT, SHORT_TIMEOUT, 2);
     open_postgres(config).await.expect("a store")
 }
 
@@ -40,7 +40,7 @@ async fn session(url: &str) -> Client {
 }
 
 /// Waits until the database's clock says that so much time has passed.
-async fn passes(session: &Client, time: Duration) {
+async fn wait_on_database_clock(session: &Client, time: Duration) {
     let clock = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
     let now = async || session.query_one(clock, &[]).await.expect("an answer").get::<_, i64>(0);
     let end = now().await + i64::try_from(time.as_micros()).expect("a short time");
@@ -51,10 +51,10 @@ async fn passes(session: &Client, time: Duration) {
 
 /// 33 of 63 writes that had been answered "unknown" were applied up to ten minutes later, when a lock on their rows ended.
 #[test]
-fn writes_that_were_given_up_are_not_applied_when_their_rows_come_free() {
+fn timed_out_writes_are_not_applied_when_rows_are_unlocked() {
     run(async {
         let (_postgres, url) = database().await;
-        let (store, other) = (impatient(&url).await, open(&url).await);
+        let (store, other) = (open_with_short_timeouts(&url).await, open(&url).await);
         let names: Vec<String> = (0..8).map(|number| format!("held-{number}")).collect();
         for name in &names {
             store.write(put(name, "old")).await.expect("an answer");
@@ -73,7 +73,7 @@ fn writes_that_were_given_up_are_not_applied_when_their_rows_come_free() {
         for write in writes {
             let error = write.await.expect("a task").expect_err("its row is held");
             assert!(
-                matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+                matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
                 "a write that was not applied got {error}"
             );
         }
@@ -92,7 +92,7 @@ fn writes_that_were_given_up_are_not_applied_when_their_rows_come_free() {
 
 /// The bodies of writes that had been given up stayed in the queue for as long as the database stood still.
 #[test]
-fn a_write_that_was_given_up_frees_its_body_while_no_other_ends() {
+fn canceled_write_frees_its_body_while_other_writes_are_blocked() {
     run(async {
         let (_postgres, url) = database().await;
         let store = open(&url).await;
@@ -111,14 +111,14 @@ fn a_write_that_was_given_up_frees_its_body_while_no_other_ends() {
         for (number, name) in (1_i64..).zip(names) {
             let store = Arc::clone(&store);
             others.push(tokio::spawn(async move { store.write(put(name, "new")).await }));
-            let is_under_way = async {
+            let is_in_flight = async {
                 while watcher.query_one(waiting, &[]).await.expect("an answer").get::<_, i64>(0)
                     < number
                 {
                     kvstore_testkit::pause().await;
                 }
             };
-            timeout(DEADLINE, is_under_way).await.expect("it waits for its row");
+            timeout(DEADLINE, is_in_flight).await.expect("it waits for its row");
         }
         let batch = put("given-up", "1");
         let body = Arc::downgrade(&batch);
@@ -145,19 +145,20 @@ fn a_write_that_was_given_up_frees_its_body_while_no_other_ends() {
 
 /// A node that stood still between its snapshot and its statement wrote what others had stopped to count with.
 #[test]
-fn a_statement_that_arrives_too_late_writes_nothing() {
+fn late_statement_writes_nothing() {
     run(async {
         let (postgres, url) = database().await;
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let (store, other) = (
-            impatient(&url.replace(&postgres.port().to_string(), &port.to_string())).await,
+            open_with_short_timeouts(&url.replace(&postgres.port().to_string(), &port.to_string()))
+                .await,
             open(&url).await,
         );
         let direct = session(&url).await;
         mode.store(HOLD, Ordering::SeqCst);
         let write = tokio::spawn({
-            let (store, batch) = (Arc::clone(&store), put("late", MARK));
+            let (store, batch) = (Arc::clone(&store), put("late", MARKER));
             async move { store.write(batch).await }
         });
         let is_held = async {
@@ -166,11 +167,11 @@ fn a_statement_that_arrives_too_late_writes_nothing() {
             }
         };
         timeout(DEADLINE, is_held).await.expect("the statement is held on its way");
-        passes(&direct, SHORT * 2).await;
+        wait_on_database_clock(&direct, SHORT_TIMEOUT * 2).await;
         mode.store(FORWARD, Ordering::SeqCst);
         let error = write.await.expect("a task").expect_err("it came too late");
         assert!(
-            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "a write that was not applied got {error}"
         );
         assert_eq!(value(&*other, "late").await.expect("a read"), None);
@@ -181,17 +182,17 @@ fn a_statement_that_arrives_too_late_writes_nothing() {
 
 /// Each conflict closed its connection, and made another with all its statements.
 #[test]
-fn a_write_that_meets_a_lock_keeps_its_connection() {
+fn lock_conflict_keeps_the_connection_open() {
     run(async {
         let (_postgres, url) = database().await;
-        let store = impatient(&url).await;
+        let store = open_with_short_timeouts(&url).await;
         store.write(put("held", "1")).await.expect("an answer");
         let mut holder = session(&url).await;
-        let look = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_activity \
+        let pids_query = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_activity \
                     WHERE datname = current_database() AND query NOT LIKE '%pg_stat_activity%' AND query NOT LIKE '%FOR UPDATE%'";
         let watcher = session(&url).await;
         let pids = async || {
-            watcher.query_one(look, &[]).await.expect("an answer").get::<_, Option<String>>(0)
+            watcher.query_one(pids_query, &[]).await.expect("an answer").get::<_, Option<String>>(0)
         };
         let before = pids().await;
         assert!(before.is_some(), "the store has a connection");
@@ -215,7 +216,7 @@ fn a_write_that_meets_a_lock_keeps_its_connection() {
 
 /// A role that may only read started as ready, and had every write told to come again later.
 #[test]
-fn a_role_without_rights_is_refused_at_start() {
+fn role_without_permissions_is_rejected_at_startup() {
     run(async {
         let (_postgres, url) = database().await;
         drop(open(&url).await);
@@ -227,13 +228,12 @@ fn a_role_without_rights_is_refused_at_start() {
         owner.batch_execute(&grants).await.expect("a role");
         let as_reader = url.replacen("postgres@", &format!("{role}@"), 1);
         assert_ne!(as_reader, url, "the URL names its role");
-        let refused =
-            open_postgres(PostgresConfig::from_url(&as_reader).expect("a URL")).await.err();
+        let error = open_postgres(PostgresConfig::from_url(&as_reader).expect("a URL")).await.err();
         owner
             .batch_execute(&format!("DROP OWNED BY {role}; DROP ROLE {role}"))
             .await
             .expect("the role goes");
-        let Some(OpenError::Database(reason)) = refused else { panic!("{refused:?}") };
+        let Some(OpenError::Database(reason)) = error else { panic!("{error:?}") };
         assert!(
             reason.contains(&role) && reason.contains("INSERT on kv") && reason.contains("GRANT"),
             "{reason}"

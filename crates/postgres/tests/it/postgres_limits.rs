@@ -18,7 +18,7 @@ use tokio::{net::TcpListener, time::timeout};
 use crate::postgres_failures::{DEADLINE, cluster, key, open, put, run, value};
 
 /// Waits until a store is in a state, by the look at the database that a balancer's question makes.
-async fn becomes(store: &dyn kvstore_storage::Store, state: StoreState, limit: Duration) {
+async fn wait_for_state(store: &dyn kvstore_storage::Store, state: StoreState, limit: Duration) {
     let waited = timeout(limit, async {
         while store.probe().await.is_err() || store.status().state != state {
             kvstore_testkit::pause().await;
@@ -33,7 +33,7 @@ async fn becomes(store: &dyn kvstore_storage::Store, state: StoreState, limit: D
 
 /// One refused connection took a node out for ten minutes, though those that it had served all requests.
 #[test]
-fn a_burst_beyond_the_connections_of_the_role_waits_for_those_that_are_open() {
+fn burst_beyond_connection_limit_waits_for_open_connections() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
@@ -47,9 +47,9 @@ fn a_burst_beyond_the_connections_of_the_role_waits_for_those_that_are_open() {
         postgres.sql(name, &grants).expect("a role");
         let limited = url.replace("postgres@", &format!("{role}@"));
         let nodes = [open(&limited).await, open(&limited).await];
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut requests = 0;
-        while begun.elapsed() < Duration::from_secs(2) {
+        while started_at.elapsed() < Duration::from_secs(2) {
             let burst = (0..200).map(|number| {
                 let node = Arc::clone(&nodes[number % 2]);
                 async move {
@@ -59,8 +59,8 @@ fn a_burst_beyond_the_connections_of_the_role_waits_for_those_that_are_open() {
                     value(&*node, &name).await.map(drop)
                 }
             });
-            for answer in join_all(burst).await {
-                answer.expect("a node that has a connection serves");
+            for result in join_all(burst).await {
+                result.expect("a node that has a connection serves");
                 requests += 1;
             }
         }
@@ -71,13 +71,13 @@ fn a_burst_beyond_the_connections_of_the_role_waits_for_those_that_are_open() {
             "no connection was refused"
         );
         for node in &nodes {
-            becomes(&**node, StoreState::Ready, Duration::from_secs(5)).await;
+            wait_for_state(&**node, StoreState::Ready, Duration::from_secs(5)).await;
         }
     });
 }
 
 #[test]
-fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
+fn read_only_primary_serves_reads_and_rejects_writes() {
     run(async {
         let started = tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()));
         let postgres = started.await.expect("a task").expect("a cluster");
@@ -110,7 +110,7 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
             wait_until("the reload", DEADLINE, is_set).expect("the setting is in force");
         };
         set("on");
-        becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
+        wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
         assert!(
             store
                 .status()
@@ -125,11 +125,11 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
                 }
             });
             expired.await.expect("it expires");
-            let refused = store.write(put("k", "w")).await.expect_err("a refusal");
-            assert_eq!(refused.refused_for(), Some(Reason::DatabaseReadOnly), "{refused}");
-            becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
+            let error = store.write(put("k", "w")).await.expect_err("a refusal");
+            assert_eq!(error.rejection_reason(), Some(Reason::DatabaseReadOnly), "{error}");
+            wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
             set("off");
-            becomes(&*store, StoreState::Ready, Duration::from_secs(10)).await;
+            wait_for_state(&*store, StoreState::Ready, Duration::from_secs(10)).await;
             store.write(put("k", "v")).await.expect("writes are taken again");
             set("on");
         }
@@ -137,11 +137,11 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
 }
 
 /// A server that takes connections and says nothing, and how many it took.
-async fn mute() -> (u16, Arc<AtomicUsize>) {
+async fn start_unresponsive_server() -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (port, taken) =
+    let (port, accepted_count) =
         (listener.local_addr().expect("an address").port(), Arc::new(AtomicUsize::new(0)));
-    let count = Arc::clone(&taken);
+    let count = Arc::clone(&accepted_count);
     tokio::spawn(async move {
         let mut kept = Vec::new();
         while let Ok(accepted) = listener.accept().await {
@@ -149,16 +149,16 @@ async fn mute() -> (u16, Arc<AtomicUsize>) {
             count.fetch_add(1, Ordering::SeqCst);
         }
     });
-    (port, taken)
+    (port, accepted_count)
 }
 
 #[test]
-fn a_host_that_hangs_does_not_hide_the_next() {
+fn unresponsive_host_falls_back_to_the_next_host() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
-        let (hung, taken) = mute().await;
+        let (hung, accepted_count) = start_unresponsive_server().await;
         let hosts = format!(
             "postgres://postgres@127.0.0.1:{hung},127.0.0.1:{}/{name}?connect_timeout=1",
             postgres.port()
@@ -166,29 +166,29 @@ fn a_host_that_hangs_does_not_hide_the_next() {
         let store = open(&hosts).await;
         store.write(put("k", "v")).await.expect("an answer");
         assert_eq!(
-            taken.load(Ordering::SeqCst),
+            accepted_count.load(Ordering::SeqCst),
             1,
             "the host that answered is asked first from then on"
         );
-        let answers = join_all((0..8).map(|_| store.probe())).await;
-        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
-        assert_eq!(taken.load(Ordering::SeqCst), 1, "new connections begin with it too");
+        let results = join_all((0..8).map(|_| store.probe())).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert_eq!(accepted_count.load(Ordering::SeqCst), 1, "new connections begin with it too");
     });
 }
 
 #[test]
-fn a_database_of_another_encoding_is_refused_and_what_its_defaults_say_is_not_kept() {
+fn wrong_encoding_is_rejected_and_session_defaults_are_overridden() {
     run(async {
         let postgres = cluster().await;
-        let make = "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0";
-        postgres.sql("postgres", make).expect("a database");
-        let refused =
-            open_postgres(PostgresConfig::from_url(&postgres.url("latin")).expect("a URL"))
-                .await
-                .err();
+        let create_database =
+            "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0";
+        postgres.sql("postgres", create_database).expect("a database");
+        let error = open_postgres(PostgresConfig::from_url(&postgres.url("latin")).expect("a URL"))
+            .await
+            .err();
         assert!(
-            matches!(&refused, Some(OpenError::Database(reason)) if reason.contains("LATIN1")),
-            "{refused:?}"
+            matches!(&error, Some(OpenError::Database(reason)) if reason.contains("LATIN1")),
+            "{error:?}"
         );
 
         let url = postgres.database().expect("a database");
@@ -213,8 +213,8 @@ fn a_database_of_another_encoding_is_refused_and_what_its_defaults_say_is_not_ke
                 }
             }
         });
-        for answer in join_all(mixed).await {
-            answer.expect("an answer");
+        for result in join_all(mixed).await {
+            result.expect("an answer");
         }
     });
 }

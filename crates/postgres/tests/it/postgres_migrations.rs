@@ -22,7 +22,7 @@ async fn count(session: &Client, sql: &str) -> i64 {
 }
 
 /// Asks until there is one.
-async fn until_there_is(what: &str, session: &Client, sql: &str) {
+async fn wait_until_nonzero(what: &str, session: &Client, sql: &str) {
     let waited = timeout(DEADLINE, async {
         while count(session, sql).await == 0 {
             kvstore_testkit::pause().await;
@@ -32,43 +32,43 @@ async fn until_there_is(what: &str, session: &Client, sql: &str) {
 }
 
 /// The tables as the version before the last migration left them.
-const TAKE_BACK: &str =
+const REVERT_LAST_MIGRATION: &str =
     "ALTER TABLE kv DROP COLUMN media_type; DELETE FROM refinery_schema_history WHERE version = 3";
-const OURS: &str =
+const KVSTORE_SESSIONS: &str =
     "FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'kvstore'";
 
 /// All reads stood still until the dump was done, and each attempt to connect left a session behind.
 #[test]
-fn readers_get_on_while_a_change_of_the_tables_waits_for_a_dump() {
+fn reads_continue_while_a_migration_waits_for_a_dump() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let (dump, reader) = (session(&url).await, session(&url).await);
-        reader.batch_execute(TAKE_BACK).await.expect("the tables of before");
+        reader.batch_execute(REVERT_LAST_MIGRATION).await.expect("the tables of before");
         dump.batch_execute("BEGIN; SELECT count(*) FROM kv").await.expect("a dump");
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         (config.connections, config.reclaim_every) = (4, None);
         let opening = tokio::spawn(open_postgres(config));
         let waits = format!(
-            "SELECT count(*) {OURS} AND wait_event_type = 'Lock' AND query LIKE '%ADD COLUMN%'"
+            "SELECT count(*) {KVSTORE_SESSIONS} AND wait_event_type = 'Lock' AND query LIKE '%ADD COLUMN%'"
         );
         // As long as the sessions of other nodes wait for a table.
         reader.batch_execute("SET lock_timeout = 1000").await.expect("a limit");
         for round in 0..2 {
-            until_there_is("the change waits for the dump", &reader, &waits).await;
+            wait_until_nonzero("the change waits for the dump", &reader, &waits).await;
             assert!(
                 reader.query_one("SELECT count(*) FROM kv", &[]).await.is_ok(),
                 "a read beside a change that waits, round {round}"
             );
         }
         let store = opening.await.expect("a task").expect("a store that waits for its database");
-        let refused = store.write(put("k", "1")).await.expect_err("the tables are not changed yet");
-        assert!(refused.to_string().contains("pg_dump"), "{refused}");
+        let error = store.write(put("k", "1")).await.expect_err("the tables are not changed yet");
+        assert!(error.to_string().contains("pg_dump"), "{error}");
         dump.batch_execute("COMMIT").await.expect("the end of the dump");
         store.write(put("k", "1")).await.expect("a write, once the dump is done");
         assert!(
-            count(&reader, &format!("SELECT count(*) {OURS}")).await <= 4,
+            count(&reader, &format!("SELECT count(*) {KVSTORE_SESSIONS}")).await <= 4,
             "sessions were left behind"
         );
     });
@@ -76,31 +76,31 @@ fn readers_get_on_while_a_change_of_the_tables_waits_for_a_dump() {
 
 /// PostgreSQL does not notice that a client is gone while it waits for a lock.
 #[test]
-fn a_connection_that_was_given_up_while_it_was_made_leaves_no_session_behind() {
+fn canceled_connection_attempt_does_not_leak_a_session() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let (holder, watcher) = (session(&url).await, session(&url).await);
-        until_there_is(
+        wait_until_nonzero(
             "the first node is gone",
             &watcher,
-            &format!("SELECT (count(*) = 0)::int::bigint {OURS}"),
+            &format!("SELECT (count(*) = 0)::int::bigint {KVSTORE_SESSIONS}"),
         )
         .await;
         holder.batch_execute("BEGIN; LOCK TABLE refinery_schema_history").await.expect("a lock");
         let opening = tokio::spawn(open_postgres(PostgresConfig::from_url(&url).expect("a URL")));
-        until_there_is(
+        wait_until_nonzero(
             "a node waits",
             &watcher,
-            &format!("SELECT count(*) {OURS} AND wait_event_type = 'Lock'"),
+            &format!("SELECT count(*) {KVSTORE_SESSIONS} AND wait_event_type = 'Lock'"),
         )
         .await;
         opening.abort();
-        until_there_is(
+        wait_until_nonzero(
             "its session is gone",
             &watcher,
-            &format!("SELECT (count(*) = 0)::int::bigint {OURS}"),
+            &format!("SELECT (count(*) = 0)::int::bigint {KVSTORE_SESSIONS}"),
         )
         .await;
     });
@@ -108,7 +108,7 @@ fn a_connection_that_was_given_up_while_it_was_made_leaves_no_session_behind() {
 
 /// Where sessions change with each transaction, a lock of the session stayed at the pooler, and the next migration waited for ever.
 #[test]
-fn a_migration_leaves_no_lock_behind_at_a_pooler() {
+fn migration_through_a_pooler_does_not_leak_a_lock() {
     run(async {
         let postgres = cluster().await;
         let port = postgres.port();
@@ -121,9 +121,9 @@ fn a_migration_leaves_no_lock_behind_at_a_pooler() {
             let direct = postgres.database().expect("a database");
             let url = pooler.url(direct.rsplit('/').next().expect("a name"));
             let clients = join_all((0..sessions).map(|_| session(&url))).await;
-            for end in ["BEGIN", "COMMIT"] {
+            for statement in ["BEGIN", "COMMIT"] {
                 for client in &clients {
-                    client.batch_execute(end).await.expect("a transaction");
+                    client.batch_execute(statement).await.expect("a transaction");
                 }
             }
             // The setting for a pooler in transaction mode is missing.
@@ -142,7 +142,7 @@ fn a_migration_leaves_no_lock_behind_at_a_pooler() {
 
 /// The restore gave up in the moment in which PostgreSQL would have interrupted the autovacuum for it, each time anew.
 #[test]
-fn a_restore_interrupts_an_autovacuum() {
+fn restore_interrupts_an_autovacuum() {
     run(async {
         let settings = vec![("autovacuum_naptime".into(), "1s".into())];
         let start = move || {
@@ -161,7 +161,7 @@ fn a_restore_interrupts_an_autovacuum() {
             INSERT INTO kv SELECT 'old-' || n, repeat('x', 1000)::bytea, 1000, 1, n, 0, 1, 1 FROM generate_series(1, 5000) AS n; \
             SELECT setval('kv_revision', 5000); UPDATE kv SET version = 2";
         watcher.batch_execute(slow).await.expect("a table with much to clean up");
-        until_there_is(
+        wait_until_nonzero(
             "an autovacuum",
             &watcher,
             "SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 'kv'::regclass",

@@ -8,18 +8,18 @@ use tokio::time::timeout;
 use crate::postgres_failures::{DEADLINE, cluster, key, open, run};
 
 const ENTRIES: usize = 10_000;
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// It read and sorted all entries for each page, until the first ANALYZE after an import.
 #[test]
-fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
+fn page_of_unanalyzed_table_reads_only_its_own_rows() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name").to_owned();
         let sql = |text: &str| postgres.sql(&name, text).expect("an answer");
         // What a session has read is counted once it has ended.
-        let is_quiet = async || {
+        let wait_until_idle = async || {
             let waited = timeout(DEADLINE, async {
                 while sql(
                     "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()",
@@ -41,7 +41,7 @@ fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
         assert!(matches!(store.write(Arc::new(batch)).await, Ok(Outcome::Applied(_))));
         store.shutdown().await.expect("an end");
         drop(store);
-        is_quiet().await;
+        wait_until_idle().await;
         let read_so_far = || {
             sql("SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'kv_pkey'")
                 .parse::<usize>()
@@ -51,8 +51,12 @@ fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
 
         let store = open(&url).await;
         let page = async |range, reverse, after: Option<&str>| {
-            let query =
-                RangeQuery { limit: PAGE, reverse, after: after.map(key), ..RangeQuery::of(range) };
+            let query = RangeQuery {
+                limit: PAGE_SIZE,
+                reverse,
+                after: after.map(key),
+                ..RangeQuery::of(range)
+            };
             store
                 .read_range(&query, Consistency::Linearizable)
                 .await
@@ -67,11 +71,11 @@ fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
             page(KeyRange::all(), true, Some("05000")).await,
             page(KeyRange::prefix("050"), false, None).await,
         ];
-        assert_eq!(read, [PAGE, PAGE, PAGE, 100]);
+        assert_eq!(read, [PAGE_SIZE, PAGE_SIZE, PAGE_SIZE, 100]);
         let needed: usize = read.iter().sum();
         store.shutdown().await.expect("an end");
         drop(store);
-        is_quiet().await;
+        wait_until_idle().await;
         let read = read_so_far() - before;
         assert!(
             (needed..needed + 100).contains(&read),

@@ -9,7 +9,7 @@ use std::sync::{
 use bytes::Bytes;
 use kvstore_conformance::START;
 use kvstore_postgres::{Pooling, PostgresConfig, open_postgres_at};
-use kvstore_storage::{ManualClock, RefusalClass, StoreError};
+use kvstore_storage::{ManualClock, RejectionClass, StoreError};
 use kvstore_testkit::Postgres;
 use kvstore_types::{
     Consistency, Item, KeyRange, Mutation, Outcome, Projection, RangeQuery, Ttl, WriteBatch,
@@ -20,7 +20,7 @@ use tokio_postgres::NoTls;
 use crate::{
     postgres::{LOOK_DISTRIBUTED, pooler},
     postgres_failures::{
-        DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, key, open, proxy, put, run, value,
+        DEADLINE, FORWARD, HELD, HOLD, MARKER, cluster, key, open, proxy, put, run, value,
     },
 };
 
@@ -33,7 +33,7 @@ async fn database() -> (Arc<Postgres>, String, String) {
 }
 
 /// Until a session of this database waits for a row that another one holds.
-async fn until_one_waits(postgres: &Postgres, database: &str) {
+async fn wait_for_blocked_session(postgres: &Postgres, database: &str) {
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
     let waits = async {
         while postgres.sql(database, waiting).expect("an answer") == "0" {
@@ -44,24 +44,25 @@ async fn until_one_waits(postgres: &Postgres, database: &str) {
 }
 
 /// Another session changes each row that is about to be written, right before, unless somebody holds it.
-fn racer(postgres: &Postgres, database: &str) -> String {
-    let place = format!("host=127.0.0.1 port={} user=postgres dbname={database}", postgres.port());
+fn race_trigger_sql(postgres: &Postgres, database: &str) -> String {
+    let connection_string =
+        format!("host=127.0.0.1 port={} user=postgres dbname={database}", postgres.port());
     format!(
         "CREATE EXTENSION dblink; CREATE SEQUENCE won; CREATE SEQUENCE kept_out; \
          CREATE FUNCTION race() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-         IF dblink_exec('{place}', format('SET lock_timeout = 20; UPDATE kv SET revision = nextval(''kv_revision'') WHERE key = %L', NEW.key), \
+         IF dblink_exec('{connection_string}', format('SET lock_timeout = 20; UPDATE kv SET revision = nextval(''kv_revision'') WHERE key = %L', NEW.key), \
          false) = 'ERROR' THEN PERFORM nextval('kept_out'); ELSE PERFORM nextval('won'); END IF; RETURN NEW; END $$; \
          CREATE TRIGGER race BEFORE INSERT ON kv FOR EACH ROW EXECUTE FUNCTION race()"
     )
 }
 
 #[test]
-fn a_write_that_always_comes_too_late_holds_its_row() {
+fn write_that_keeps_losing_races_locks_its_row() {
     run(async {
         let (postgres, url, name) = database().await;
         let store = open(&url).await;
         store.write(put("hot", "1")).await.expect("an answer");
-        postgres.sql(&name, &racer(&postgres, &name)).expect("a racer");
+        postgres.sql(&name, &race_trigger_sql(&postgres, &name)).expect("a racer");
         let outcome = store.write(put("hot", "2")).await;
         assert!(matches!(outcome, Ok(Outcome::Applied(_))), "{outcome:?}");
         assert_eq!(value(&*store, "hot").await.expect("a read").as_deref(), Some("2"));
@@ -75,7 +76,7 @@ fn a_write_that_always_comes_too_late_holds_its_row() {
 }
 
 #[test]
-fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
+fn read_of_locked_row_through_pooler_respects_lock_timeout() {
     run(async {
         let (_postgres, url, name) = database().await;
         let pooler = tokio::task::spawn_blocking(pooler).await.expect("a task").expect("a pooler");
@@ -100,7 +101,7 @@ fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
         // Whoever just cancels it after the longest wait says that the database did not answer.
         let error = value(&*store, "due").await.expect_err("the row is held");
         assert!(
-            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "a read of a held row got {error}"
         );
         let error = store
@@ -108,7 +109,7 @@ fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
             .await
             .expect_err("the row is held");
         assert!(
-            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "a page with a held row got {error}"
         );
         holder.batch_execute("ROLLBACK").await.expect("an end");
@@ -118,7 +119,7 @@ fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
 
 /// A sweeper locks what is due in all shards, and so does a page that asks whether anybody holds it still. Who met it halfway got 503.
 #[test]
-fn a_page_without_a_common_snapshot_is_read_again_where_it_met_a_sweeper() {
+fn distributed_page_is_retried_after_deadlock_with_sweeper() {
     run(async {
         let (postgres, url, name) = database().await;
         drop(open(&url).await);
@@ -152,7 +153,7 @@ fn a_page_without_a_common_snapshot_is_read_again_where_it_met_a_sweeper() {
                 store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await
             }
         });
-        until_one_waits(&postgres, &name).await;
+        wait_for_blocked_session(&postgres, &name).await;
         // One of both is told of a deadlock.
         let _ = sweeper.batch_execute("SELECT 1 FROM kv ORDER BY key FOR UPDATE").await;
         sweeper.batch_execute("ROLLBACK").await.expect("an end");
@@ -163,13 +164,13 @@ fn a_page_without_a_common_snapshot_is_read_again_where_it_met_a_sweeper() {
 
 /// The values of such a page are read by a statement of its own, and without a common snapshot a row may be another one by then.
 #[test]
-fn a_page_without_a_common_snapshot_reads_what_changed_anew() {
+fn distributed_page_rereads_changed_entries() {
     run(async {
         let (postgres, url, name) = database().await;
         let direct = open(&url).await;
         // So large that they do not come with their headers.
         let large = |letter: &str| letter.repeat(100_000);
-        for name in ["first", MARK, "gone", "last"] {
+        for name in ["first", MARKER, "gone", "last"] {
             direct.write(put(name, &large("a"))).await.expect("an answer");
         }
         postgres.sql(&name, LOOK_DISTRIBUTED).expect("what tells of a distributed table");
@@ -192,7 +193,7 @@ fn a_page_without_a_common_snapshot_reads_what_changed_anew() {
             }
         };
         timeout(DEADLINE, is_held).await.expect("the values are asked for");
-        direct.write(put(MARK, &large("b"))).await.expect("an answer");
+        direct.write(put(MARKER, &large("b"))).await.expect("an answer");
         let delete = Item { key: key("gone"), mutation: Mutation::Delete, condition: None };
         direct.write(Arc::new(WriteBatch::one(delete, None))).await.expect("an answer");
         mode.store(FORWARD, Ordering::SeqCst);
@@ -211,23 +212,23 @@ fn a_page_without_a_common_snapshot_reads_what_changed_anew() {
             .map(|entry| (entry.key.as_str(), entry.header.version, entry.value.clone()))
             .collect();
         let (a, b) = (Some(Bytes::from(large("a"))), Some(Bytes::from(large("b"))));
-        let expected = [(MARK, 2, b), ("first", 1, a.clone()), ("last", 1, a)];
+        let expected = [(MARKER, 2, b), ("first", 1, a.clone()), ("last", 1, a)];
         assert!(
             found == expected,
             "versions {:?}",
             found.iter().map(|(name, version, _)| (name, version)).collect::<Vec<_>>()
         );
-        let again = direct
-            .read(&key(MARK), Projection::Full, Consistency::Linearizable)
+        let reread = direct
+            .read(&key(MARKER), Projection::Full, Consistency::Linearizable)
             .await
             .expect("a read");
-        assert_eq!(entries.first(), again.as_ref(), "the entry that changed is whole");
+        assert_eq!(entries.first(), reread.as_ref(), "the entry that changed is whole");
     });
 }
 
 /// Where entries that have just expired are written all the time, reading the whole page again may never end.
 #[test]
-fn a_page_ends_before_an_expired_key_that_was_written_meanwhile() {
+fn page_ends_before_concurrently_rewritten_expired_key() {
     run(async {
         let (postgres, url, name) = database().await;
         let clock = Arc::new(ManualClock::at(START));
@@ -250,7 +251,7 @@ fn a_page_ends_before_an_expired_key_that_was_written_meanwhile() {
         clock.set(START.plus_seconds(2));
         let (writer, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
-        for (reverse, changed, held, next) in [
+        for (reverse, changed, expected_keys, next) in [
             (false, "c", vec!["a"], "b"),
             (true, "e", vec!["f"], "f"),
             (false, "e", vec!["a", "d"], "d"),
@@ -270,12 +271,12 @@ fn a_page_ends_before_an_expired_key_that_was_written_meanwhile() {
                         .await
                 }
             });
-            until_one_waits(&postgres, &name).await;
+            wait_for_blocked_session(&postgres, &name).await;
             writer.batch_execute("COMMIT").await.expect("an end");
             let page = reading.await.expect("a task").expect("a page").value;
             assert_eq!(
                 page.entries.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(),
-                held,
+                expected_keys,
                 "before {changed}"
             );
             assert_eq!(page.next.as_ref().map(|key| key.as_str()), Some(next), "before {changed}");
@@ -285,7 +286,7 @@ fn a_page_ends_before_an_expired_key_that_was_written_meanwhile() {
 
 /// A writer may hold its row for as long as it waits for a standby. What lies far before it can be read.
 #[test]
-fn a_page_ends_before_expired_keys_of_which_one_is_held() {
+fn page_ends_before_expired_keys_that_include_a_locked_row() {
     run(async {
         let (_postgres, url, _name) = database().await;
         let clock = Arc::new(ManualClock::at(START));
@@ -327,7 +328,7 @@ fn a_page_ends_before_expired_keys_of_which_one_is_held() {
         );
         let error = page(true).await.expect_err("it is among the first that must be confirmed");
         assert!(
-            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "{error}"
         );
     });

@@ -34,7 +34,7 @@ async fn is_replayed(store: &dyn Store, number: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_oldest_idempotency_records_go_where_they_are_too_many() {
+async fn oldest_idempotency_records_are_evicted_over_budget() {
     let postgres = cluster().await;
     let url = postgres.database().expect("a database");
     let database =
@@ -57,12 +57,12 @@ async fn the_oldest_idempotency_records_go_where_they_are_too_many() {
 
     // Room for a few of them. A record takes some bytes more than its key twice.
     let store = open(&url, Some(Duration::from_millis(10)), 1_000).await;
-    let forgotten = async {
+    let evicted = async {
         while count() == RECORDS {
             kvstore_testkit::pause().await;
         }
     };
-    tokio::time::timeout(DEADLINE, forgotten).await.expect("records are forgotten");
+    tokio::time::timeout(DEADLINE, evicted).await.expect("records are forgotten");
     let left = count();
     assert!((1..RECORDS / 2).contains(&left), "{left} records are left of {RECORDS}");
     assert!(is_replayed(&*store, RECORDS - 1).await, "the newest is kept");

@@ -13,7 +13,7 @@ use crate::{
     postgres_failures::{DEADLINE, cluster, open, put, run},
 };
 
-fn name_of(url: &str) -> &str {
+fn database_name(url: &str) -> &str {
     url.rsplit('/').next().expect("a name")
 }
 
@@ -25,12 +25,12 @@ async fn write(store: &dyn Store, name: &str) -> u64 {
 
 /// Each write of a key that was there got 503.
 #[test]
-fn a_sequence_that_lags_behind_the_entries_refuses_no_write_and_gives_no_revision_twice() {
+fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let pooler = spawn_blocking(pooler).await.expect("a task").expect("a pooler");
-        let mut pooled = PostgresConfig::from_url(&pooler.url(name_of(&url))).expect("a URL");
+        let mut pooled = PostgresConfig::from_url(&pooler.url(database_name(&url))).expect("a URL");
         pooled.pooling = Pooling::Transaction;
         let nodes =
             [open(&url).await, open(&url).await, open_postgres(pooled).await.expect("a store")];
@@ -40,7 +40,7 @@ fn a_sequence_that_lags_behind_the_entries_refuses_no_write_and_gives_no_revisio
         }
         // As logical replication leaves it: entries of different ages, and a sequence that nobody used.
         let lag = "UPDATE kv SET revision = revision * 1000000; ALTER SEQUENCE kv_revision RESTART";
-        postgres.sql(name_of(&url), lag).expect("a lagging sequence");
+        postgres.sql(database_name(&url), lag).expect("a lagging sequence");
         let writes =
             keys.iter().flat_map(|name| nodes.iter().map(move |node| write(&**node, name)));
         let revisions = futures_util::future::join_all(writes).await;
@@ -55,14 +55,14 @@ fn a_sequence_that_lags_behind_the_entries_refuses_no_write_and_gives_no_revisio
 
 /// Keys that were deleted before the copy would have got revisions that they had had.
 #[test]
-fn revisions_go_on_after_entries_that_were_copied_without_the_other_tables() {
+fn revisions_increase_after_copying_only_the_entries_table() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let before = write(&*open(&url).await, "k").await;
         // As `pg_dump -t kv` leaves it, or COPY into new tables.
         postgres
-            .sql(name_of(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART")
+            .sql(database_name(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART")
             .expect("the entries alone");
         let after = write(&*open(&url).await, "another").await;
         assert!(after > before, "{after} after {before}");
@@ -70,7 +70,7 @@ fn revisions_go_on_after_entries_that_were_copied_without_the_other_tables() {
 }
 
 #[test]
-fn a_new_database_begins_with_revision_1_and_further_nodes_leave_out_none() {
+fn new_database_starts_at_revision_1_and_more_nodes_skip_none() {
     run(async {
         let url = cluster().await.database().expect("a database");
         for expected in 1..4 {
@@ -80,13 +80,13 @@ fn a_new_database_begins_with_revision_1_and_further_nodes_leave_out_none() {
     });
 }
 
-fn succeeds(command: &mut Command) {
+fn assert_succeeds(command: &mut Command) {
     let output = command.output().expect("it runs");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
-    succeeds(
+    assert_succeeds(
         postgres
             .tool("psql")
             .expect("psql")
@@ -97,7 +97,7 @@ fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
 
 /// The next write got the ETag of one that was lost, and `If-Match` with the old one overwrote it.
 #[test]
-fn no_revision_is_given_again_after_a_restore() {
+fn revisions_are_not_reused_after_a_restore() {
     run(async {
         let postgres = cluster().await;
         let (url, other) =
@@ -105,20 +105,20 @@ fn no_revision_is_given_again_after_a_restore() {
         let node = open(&url).await;
         write(&*node, "k").await;
         let dump = tempfile::NamedTempFile::new().expect("a file");
-        succeeds(
+        assert_succeeds(
             postgres
                 .tool("pg_dump")
                 .expect("pg_dump")
                 .args(["--clean", "--if-exists", "-f"])
                 .arg(dump.path())
-                .arg(name_of(&url)),
+                .arg(database_name(&url)),
         );
         let lost = write(&*node, "k").await;
-        restore(&postgres, dump.path(), name_of(&other));
+        restore(&postgres, dump.path(), database_name(&other));
         let elsewhere = write(&*open(&other).await, "k").await;
         assert!(elsewhere > lost, "{elsewhere} in another database, after {lost}");
         // The node runs on meanwhile: what it knows of the tables is of those before.
-        restore(&postgres, dump.path(), name_of(&url));
+        restore(&postgres, dump.path(), database_name(&url));
         let in_place = async {
             loop {
                 if let Ok(Outcome::Applied(applied)) = node.write(put("k", "value")).await {
@@ -134,7 +134,7 @@ fn no_revision_is_given_again_after_a_restore() {
 
 /// A snapshot of a disk, and a standby that had not got the last writes, look like this.
 #[test]
-fn no_revision_is_given_again_by_a_server_that_takes_over_without_the_last_writes() {
+fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
     run(async {
         let postgres = spawn_blocking(|| {
             Arc::new(Postgres::start(PostgresOptions::default()).expect("a cluster"))
@@ -146,7 +146,7 @@ fn no_revision_is_given_again_by_a_server_that_takes_over_without_the_last_write
         let original = Arc::clone(&postgres);
         let copy = spawn_blocking(move || original.copy().expect("a copy")).await.expect("a task");
         let lost = write(&*open(&url).await, "k").await;
-        let after = write(&*open(&copy.url(name_of(&url))).await, "k").await;
+        let after = write(&*open(&copy.url(database_name(&url))).await, "k").await;
         // The original was restarted too, so it had left out revisions itself.
         assert!(lost > 1_000_000 && after > lost, "{after} after {lost}");
     });

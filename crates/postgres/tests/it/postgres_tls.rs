@@ -3,11 +3,11 @@
 use std::{fs, process::Command};
 
 use kvstore_postgres::{PostgresConfig, migrate_postgres};
-use kvstore_testkit::{Authority, Issued, Postgres, PostgresOptions};
+use kvstore_testkit::{Postgres, PostgresOptions, ServerCertificate, TestCa};
 
 use crate::postgres_failures::run;
 
-async fn cluster(certificate: Issued, settings: &[(&str, &str)]) -> Postgres {
+async fn cluster(certificate: ServerCertificate, settings: &[(&str, &str)]) -> Postgres {
     let settings =
         settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let options =
@@ -30,9 +30,9 @@ fn openssl(arguments: &[&str]) {
 }
 
 /// The recipe of PostgreSQL's manual, which gives a certificate of X.509 version 1.
-fn of_the_manual() -> Issued {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = |name: &str| folder.path().join(name).display().to_string();
+fn version_1_certificate() -> ServerCertificate {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| dir.path().join(name).display().to_string();
     let (request, key, certificate) = (path("server.csr"), path("server.key"), path("server.crt"));
     openssl(&[
         "req",
@@ -59,14 +59,14 @@ fn of_the_manual() -> Issued {
         &certificate,
     ]);
     let read = |path: &str| fs::read_to_string(path).expect("a file");
-    Issued { certificate: read(&certificate), key: read(&key) }
+    ServerCertificate { certificate: read(&certificate), key: read(&key) }
 }
 
 #[test]
-fn a_url_that_requires_channel_binding_connects() {
+fn url_requiring_channel_binding_connects() {
     run(async {
-        let authority = Authority::new().expect("an authority");
-        let postgres = cluster(authority.issue(&["localhost"]).expect("a certificate"), &[]).await;
+        let ca = TestCa::new().expect("an authority");
+        let postgres = cluster(ca.issue(&["localhost"]).expect("a certificate"), &[]).await;
         postgres
             .sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'")
             .expect("a role");
@@ -74,18 +74,18 @@ fn a_url_that_requires_channel_binding_connects() {
             format!("postgres://guarded:secret@localhost:{}/postgres?{query}", postgres.port())
         };
         migrate(&url("sslmode=require&channel_binding=require")).await.expect("a connection");
-        let refused = migrate(&url("sslmode=disable&channel_binding=require"))
+        let error = migrate(&url("sslmode=disable&channel_binding=require"))
             .await
             .expect_err("there is nothing to bind to");
-        assert!(refused.contains("channel binding"), "{refused}");
+        assert!(error.contains("channel binding"), "{error}");
     });
 }
 
 /// Without an `sslmode` such a server was spoken to in plain text, and no word told of it.
 #[test]
-fn modes_that_check_no_certificate_take_one_of_version_1() {
+fn non_verifying_modes_accept_a_version_1_certificate() {
     run(async {
-        let issued = of_the_manual();
+        let issued = version_1_certificate();
         for newest in ["TLSv1.2", "TLSv1.3"] {
             let postgres = cluster(issued.clone(), &[("ssl_max_protocol_version", newest)]).await;
             // Plain text has no rule, so what connects has TLS.
@@ -121,35 +121,35 @@ fn modes_that_check_no_certificate_take_one_of_version_1() {
 }
 
 #[test]
-fn a_certificate_without_names_is_told_from_one_for_another_name() {
+fn certificate_without_subject_alt_names_gets_a_specific_error() {
     run(async {
-        let authority = Authority::new().expect("an authority");
-        let postgres = cluster(authority.issue(&[]).expect("a certificate"), &[]).await;
+        let ca = TestCa::new().expect("an authority");
+        let postgres = cluster(ca.issue(&[]).expect("a certificate"), &[]).await;
         let url = format!(
             "postgres://postgres@localhost:{}/postgres?sslrootcert={}",
             postgres.port(),
-            authority.file().display()
+            ca.file().display()
         );
-        let refused = migrate(&url).await.expect_err("a refusal");
-        assert!(refused.contains("no subjectAltName"), "{refused}");
+        let error = migrate(&url).await.expect_err("a refusal");
+        assert!(error.contains("no subjectAltName"), "{error}");
     });
 }
 
 /// docs/operations/postgres.md gives the recipe. What `openssl req -x509` makes by itself is an authority's certificate.
 #[test]
-fn a_certificate_that_is_its_own_authority_is_taken_where_it_does_not_say_so() {
+fn self_signed_certificate_is_accepted_unless_marked_as_ca() {
     run(async {
         let page = include_str!("../../../../docs/operations/postgres.md");
         let recipe = page
             .lines()
             .find(|part| part.starts_with("openssl req -x509 -newkey"))
             .expect("the recipe");
-        for (recipe, is_taken) in [
+        for (recipe, is_accepted) in [
             (recipe.to_owned(), true),
             (recipe.replace(" -addext basicConstraints=critical,CA:FALSE", ""), false),
         ] {
-            let folder = tempfile::tempdir().expect("a folder");
-            let path = |name: &str| folder.path().join(name).display().to_string();
+            let dir = tempfile::tempdir().expect("a folder");
+            let path = |name: &str| dir.path().join(name).display().to_string();
             let (key, certificate) = (path("server.key"), path("server.crt"));
             let recipe = recipe
                 .replace("server.key", &key)
@@ -157,18 +157,21 @@ fn a_certificate_that_is_its_own_authority_is_taken_where_it_does_not_say_so() {
                 .replace("db.example", "localhost");
             openssl(&recipe.split(' ').skip(1).collect::<Vec<_>>());
             let read = |path: &str| fs::read_to_string(path).expect("a file");
-            let postgres =
-                cluster(Issued { certificate: read(&certificate), key: read(&key) }, &[]).await;
+            let postgres = cluster(
+                ServerCertificate { certificate: read(&certificate), key: read(&key) },
+                &[],
+            )
+            .await;
             let url = format!(
                 "postgres://postgres@localhost:{}/postgres?sslrootcert={certificate}",
                 postgres.port()
             );
             let connected = migrate(&url).await;
-            if is_taken {
+            if is_accepted {
                 connected.expect("the recipe's certificate is taken");
             } else {
-                let refused = connected.expect_err("a refusal");
-                assert!(refused.contains("CA:TRUE") && refused.contains("CA:FALSE"), "{refused}");
+                let error = connected.expect_err("a refusal");
+                assert!(error.contains("CA:TRUE") && error.contains("CA:FALSE"), "{error}");
             }
         }
     });

@@ -12,9 +12,9 @@ use kvstore_types::{
 use crate::postgres_failures::{cluster, key, open, run};
 
 /// What a node writes that does not know of media types: their column stays as it was. The text ends with so many letters.
-fn write_as_before(postgres: &Postgres, database: &str, letters: usize) {
+fn write_as_older_node(postgres: &Postgres, database: &str, padding: usize) {
     let update = format!(
-        "UPDATE kv SET value = convert_to('no JSON' || repeat('x', {letters}), 'UTF8'), value_len = 7 + {letters}, version = version + 1, \
+        "UPDATE kv SET value = convert_to('no JSON' || repeat('x', {padding}), 'UTF8'), value_len = 7 + {padding}, version = version + 1, \
          prior = revision, revision = nextval('kv_revision')"
     );
     postgres.sql(database, &update).expect("an update");
@@ -28,7 +28,10 @@ async fn put_json(store: &dyn Store, name: &str, text: &str) {
 }
 
 /// An entry in each way in which it can be read.
-async fn in_every_way(store: &dyn Store, name: &str) -> Vec<(&'static str, Option<Entry>)> {
+async fn read_with_every_method(
+    store: &dyn Store,
+    name: &str,
+) -> Vec<(&'static str, Option<Entry>)> {
     let (key, consistency) = (key(name), Consistency::Linearizable);
     let page = store
         .read_range(&RangeQuery::of(KeyRange::all()), consistency)
@@ -53,30 +56,30 @@ async fn in_every_way(store: &dyn Store, name: &str) -> Vec<(&'static str, Optio
 
 /// It was answered as it is where JSON belongs, and nobody could parse a page that held it.
 #[test]
-fn text_that_an_older_node_wrote_over_json_is_no_json() {
+fn text_written_over_json_by_an_older_node_is_not_json() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
         let store = open(&url).await;
         // Larger values are read after their headers.
-        for letters in [0, 100_000, 2_000_000] {
+        for padding in [0, 100_000, 2_000_000] {
             put_json(&*store, "k", "{\"a\": 1}").await;
-            write_as_before(&postgres, name, letters);
-            for (way, entry) in in_every_way(&*store, "k").await {
-                let entry = entry.expect(way);
+            write_as_older_node(&postgres, name, padding);
+            for (method, entry) in read_with_every_method(&*store, "k").await {
+                let entry = entry.expect(method);
                 assert_eq!(
                     (entry.header.version, entry.media_type),
                     (2, None),
-                    "{way}, with {letters} letters"
+                    "{method}, with {padding} letters"
                 );
             }
-            put_json(&*store, "k", &format!("\"{}\"", "x".repeat(letters))).await;
-            for (way, entry) in in_every_way(&*store, "k").await {
+            put_json(&*store, "k", &format!("\"{}\"", "x".repeat(padding))).await;
+            for (method, entry) in read_with_every_method(&*store, "k").await {
                 assert_eq!(
-                    entry.expect(way).media_type,
+                    entry.expect(method).media_type,
                     Some(MediaType::json()),
-                    "{way}, with {letters} letters, written anew"
+                    "{method}, with {padding} letters, written anew"
                 );
             }
             postgres.sql(name, "DELETE FROM kv").expect("an empty table");
@@ -84,11 +87,11 @@ fn text_that_an_older_node_wrote_over_json_is_no_json() {
         // Versions that knew media types, but no marks.
         put_json(&*store, "k", "[1]").await;
         postgres.sql(name, "UPDATE kv SET media_type = 'application/json'").expect("an update");
-        for (way, entry) in in_every_way(&*store, "k").await {
+        for (method, entry) in read_with_every_method(&*store, "k").await {
             assert_eq!(
-                entry.expect(way).media_type,
+                entry.expect(method).media_type,
                 Some(MediaType::json()),
-                "{way} of JSON without a mark"
+                "{method} of JSON without a mark"
             );
         }
     });

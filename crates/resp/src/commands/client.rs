@@ -1,26 +1,30 @@
 //! A connection's own commands: HELLO, AUTH, SELECT, CLIENT, READONLY and READWRITE.
 
 use bytes::Bytes;
-use kvstore_service::{Right, Unauthenticated};
+use kvstore_service::{Permission, Unauthenticated};
 use kvstore_types::Consistency;
 
 use super::{info::REDIS_VERSION, subcommands::other_subcommand};
 use crate::{
-    client::{Client, Replies},
-    command::{Answer, Context, split, word},
+    client::{Client, ReplyMode},
+    command::{CommandResult, Context, keyword, split},
     databases::Database,
-    error::{Failure, SYNTAX, shown},
+    error::{CommandError, SYNTAX, display_bytes},
     limits::PATTERN_BYTES_MAX,
     numbers::integer,
     reply::{Reply, Version},
 };
 
-const WRONG_PASSWORD: Failure =
-    Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
+const WRONG_PASSWORD: CommandError =
+    CommandError::text("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// The password is a token, and the user is `default` or the token's name.
-fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(), Failure> {
-    let caller = match context.node.service.known_tokens().caller(Some(password)) {
+fn authenticate(
+    context: &mut Context<'_>,
+    user: &[u8],
+    password: &[u8],
+) -> Result<(), CommandError> {
+    let caller = match context.node.service.token_cache().caller(Some(password)) {
         Err(Unauthenticated::Unknown) => return Err(WRONG_PASSWORD),
         caller => caller?,
     };
@@ -29,14 +33,14 @@ fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Resu
     }
     // A server without tokens takes any password, and keeps none.
     context.settings().token =
-        context.node.service.known_tokens().has_own().then(|| password.into());
+        context.node.service.token_cache().has_root().then(|| password.into());
     context.settings().user = caller.name().into();
     Ok(())
 }
 
-pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
-        [_] if context.node.service.known_tokens().caller(None).is_ok() => Err(Failure::text(
+        [_] if context.node.service.token_cache().caller(None).is_ok() => Err(CommandError::text(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         )),
         [password] => authenticate(context, b"default", password),
@@ -46,35 +50,41 @@ pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     .map(|()| Reply::OK)
 }
 
-pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let version = match arguments.first().map(|version| integer(version)) {
         None => context.client.version,
         Some(Some(2)) => Version::Resp2,
         Some(Some(3)) => Version::Resp3,
-        Some(Some(_)) => return Err(Failure::text("NOPROTO unsupported protocol version")),
+        Some(Some(_)) => return Err(CommandError::text("NOPROTO unsupported protocol version")),
         Some(None) => {
-            return Err(Failure::text("ERR Protocol version is not an integer or out of range"));
+            return Err(CommandError::text(
+                "ERR Protocol version is not an integer or out of range",
+            ));
         }
     };
     let (mut credentials, mut name, mut options) =
         (None, None, arguments.get(1..).unwrap_or_default());
     while let [option, rest @ ..] = options {
-        match (word(option).as_str(), rest) {
+        match (keyword(option).as_str(), rest) {
             ("auth", [user, password, rest @ ..]) => {
                 (credentials, options) = (Some((user, password)), rest)
             }
             ("setname", [new, rest @ ..]) => {
-                (name, options) = (Some(label("Client names", new)?), rest)
+                (name, options) = (Some(parse_label("Client names", new)?), rest)
             }
-            _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(option)).into()),
+            _ => {
+                return Err(
+                    format!("ERR Syntax error in HELLO option '{}'", display_bytes(option)).into()
+                );
+            }
         }
     }
     if let Some((user, password)) = credentials {
         authenticate(context, user, password)?;
     }
-    match context.node.service.known_tokens().caller(context.client.token.as_deref()) {
+    match context.node.service.token_cache().caller(context.client.token.as_deref()) {
         Err(Unauthenticated::NoToken | Unauthenticated::Unknown) => {
-            return Err(Failure::text(
+            return Err(CommandError::text(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option \
                  can be used to authenticate the client and select the RESP protocol version at the same time",
             ));
@@ -96,101 +106,111 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     ]))
 }
 
-pub(super) fn select(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn select(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([number], _) = split(arguments)?;
     context.settings().database = Database::parse(number)?;
     Ok(Reply::OK)
 }
 
-pub(super) fn readonly(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+pub(super) fn readonly(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
     context.settings().consistency = Consistency::Stale;
     Ok(Reply::OK)
 }
 
-pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
     context.settings().consistency = Consistency::Linearizable;
     Ok(Reply::OK)
 }
 
 /// A text that can stand in a line of CLIENT LIST.
-fn label(what: &str, text: &[u8]) -> Result<Box<str>, Failure> {
+fn parse_label(description: &str, text: &[u8]) -> Result<Box<str>, CommandError> {
     if text.len() > PATTERN_BYTES_MAX {
-        return Err(format!("ERR {what} cannot have more than {PATTERN_BYTES_MAX} bytes").into());
+        return Err(
+            format!("ERR {description} cannot have more than {PATTERN_BYTES_MAX} bytes").into()
+        );
     }
     if !text.iter().all(u8::is_ascii_graphic) {
-        return Err(
-            format!("ERR {what} cannot contain spaces, newlines or special characters.").into()
-        );
+        return Err(format!(
+            "ERR {description} cannot contain spaces, newlines or special characters."
+        )
+        .into());
     }
     Ok(String::from_utf8_lossy(text).into())
 }
 
-fn switch(argument: &[u8]) -> Result<bool, Failure> {
-    match word(argument).as_str() {
+fn parse_on_off(argument: &[u8]) -> Result<bool, CommandError> {
+    match keyword(argument).as_str() {
         "on" => Ok(true),
         "off" => Ok(false),
         _ => Err(SYNTAX),
     }
 }
 
-pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let client = context.settings();
-    match (word(subcommand).as_str(), arguments) {
+    match (keyword(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
-        ("info", []) => return Ok(Reply::text(client.line())),
+        ("info", []) => return Ok(Reply::text(client.info_line())),
         ("list", filter) => return list(context, filter),
         ("getname", []) => {
             return Ok((!client.name.is_empty())
                 .then(|| Bytes::from(client.name.to_string()))
                 .into());
         }
-        ("setname", [name]) => client.name = label("Client names", name)?,
-        ("setinfo", [attribute, value]) => match word(attribute).as_str() {
-            "lib-name" => client.library = label("lib-name", value)?,
-            "lib-ver" => client.library_version = label("lib-ver", value)?,
-            _ => return Err(format!("ERR Unrecognized option '{}'", shown(attribute)).into()),
+        ("setname", [name]) => client.name = parse_label("Client names", name)?,
+        ("setinfo", [attribute, value]) => match keyword(attribute).as_str() {
+            "lib-name" => client.library = parse_label("lib-name", value)?,
+            "lib-ver" => client.library_version = parse_label("lib-ver", value)?,
+            _ => {
+                return Err(format!("ERR Unrecognized option '{}'", display_bytes(attribute)).into());
+            }
         },
-        ("reply", [mode]) if word(mode) == "skip" => {
+        ("reply", [mode]) if keyword(mode) == "skip" => {
             // Its own reply, and the next one.
-            client.replies =
-                if client.replies == Replies::Off { Replies::Off } else { Replies::Skip(2) };
+            client.reply_mode = if client.reply_mode == ReplyMode::Off {
+                ReplyMode::Off
+            } else {
+                ReplyMode::Skip(2)
+            };
         }
         ("reply", [mode]) => {
-            client.replies = if switch(mode)? { Replies::On } else { Replies::Off }
+            client.reply_mode = if parse_on_off(mode)? { ReplyMode::On } else { ReplyMode::Off }
         }
-        ("no-evict", [mode]) => client.keeps_place = switch(mode)?,
+        ("no-evict", [mode]) => client.no_evict = parse_on_off(mode)?,
         // No entry is evicted, so none has a time of last use.
-        ("no-touch", [mode]) => drop(switch(mode)?),
+        ("no-touch", [mode]) => drop(parse_on_off(mode)?),
         _ => return other_subcommand("client", subcommand, arguments.len()),
     }
     Ok(Reply::OK)
 }
 
 /// The connections with the caller's token; for an administrator, all.
-fn list(context: &Context<'_>, filter: &[Bytes]) -> Answer {
+fn list(context: &Context<'_>, filter: &[Bytes]) -> CommandResult {
     let subscribers = context.node.channels.subscriber_ids();
-    let selects: Box<dyn Fn(&Client) -> bool> =
-        match (filter.first().map(|option| word(option)).as_deref(), filter) {
+    let matches_filter: Box<dyn Fn(&Client) -> bool> =
+        match (filter.first().map(|option| keyword(option)).as_deref(), filter) {
             (None, _) => Box::new(|_| true),
-            (Some("type"), [_, kind]) => match word(kind).as_str() {
+            (Some("type"), [_, kind]) => match keyword(kind).as_str() {
                 "normal" => Box::new(|client| !subscribers.contains(&client.id)),
                 "pubsub" => Box::new(|client| subscribers.contains(&client.id)),
                 "master" | "replica" | "slave" => Box::new(|_| false),
-                _ => return Err(format!("ERR Unknown client type '{}'", shown(kind)).into()),
+                _ => {
+                    return Err(format!("ERR Unknown client type '{}'", display_bytes(kind)).into());
+                }
             },
             (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
                 let ids: Option<std::collections::HashSet<i64>> =
                     ids.iter().map(|id| integer(id)).collect();
-                let ids = ids.ok_or(Failure::text("ERR Invalid client ID"))?;
+                let ids = ids.ok_or(CommandError::text("ERR Invalid client ID"))?;
                 Box::new(move |client| ids.contains(&client.id.cast_signed()))
             }
             _ => return Err(SYNTAX),
         };
-    let sees_all = context.view.caller().has(Right::Admin);
+    let sees_all = context.view.caller().has(Permission::Admin);
     let clients = context.node.clients.lock();
-    let shown = clients
-        .values()
-        .filter(|client| (sees_all || client.user == context.client.user) && selects(client));
-    Ok(Reply::text(shown.map(|client| client.line()).collect()))
+    let visible = clients.values().filter(|client| {
+        (sees_all || client.user == context.client.user) && matches_filter(client)
+    });
+    Ok(Reply::text(visible.map(|client| client.info_line()).collect()))
 }

@@ -4,38 +4,38 @@ use bytes::Bytes;
 use kvstore_types::{Key, Projection, Timestamp, Ttl};
 
 use crate::{
-    command::{Answer, Context, split, whole_number, word},
-    error::{Failure, shown},
+    command::{CommandResult, Context, keyword, parse_integer, split},
+    error::{CommandError, display_bytes},
     reply::Reply,
 };
 
 /// How a time is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Unit {
+pub(super) struct TimeUnit {
     millis: i64,
     is_absolute: bool,
 }
 
-pub(super) const EX: Unit = Unit { millis: 1_000, is_absolute: false };
-pub(super) const PX: Unit = Unit { millis: 1, is_absolute: false };
-pub(super) const EXAT: Unit = Unit { millis: 1_000, is_absolute: true };
-pub(super) const PXAT: Unit = Unit { millis: 1, is_absolute: true };
+pub(super) const EX: TimeUnit = TimeUnit { millis: 1_000, is_absolute: false };
+pub(super) const PX: TimeUnit = TimeUnit { millis: 1, is_absolute: false };
+pub(super) const EXAT: TimeUnit = TimeUnit { millis: 1_000, is_absolute: true };
+pub(super) const PXAT: TimeUnit = TimeUnit { millis: 1, is_absolute: true };
 
 /// A time that a command was given.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Deadline {
+pub(super) struct Expiration {
     /// Milliseconds since the epoch.
     at_ms: i64,
     /// `None` where it has passed.
     pub(super) ttl: Option<Ttl>,
 }
 
-impl Deadline {
-    fn new(command: &str, unit: Unit, number: i64, now_ms: i64) -> Result<Self, Failure> {
+impl Expiration {
+    fn new(command: &str, unit: TimeUnit, number: i64, now_ms: i64) -> Result<Self, CommandError> {
         let at_ms = number
             .checked_mul(unit.millis)
             .and_then(|millis| millis.checked_add(if unit.is_absolute { 0 } else { now_ms }));
-        let at_ms = at_ms.ok_or_else(|| invalid(command))?;
+        let at_ms = at_ms.ok_or_else(|| invalid_expire_time(command))?;
         // A duration counts from the commit, by the clock of the node that orders writes.
         let duration = Ttl::from_millis(at_ms.abs_diff(now_ms)).ok().filter(|_| !unit.is_absolute);
         let ttl = duration
@@ -46,18 +46,18 @@ impl Deadline {
     /// A time of SET or GETEX, which must be positive.
     pub(super) fn positive(
         command: &str,
-        unit: Unit,
+        unit: TimeUnit,
         argument: &[u8],
         now_ms: i64,
-    ) -> Result<Self, Failure> {
-        match whole_number(argument)? {
-            ..=0 => Err(invalid(command)),
+    ) -> Result<Self, CommandError> {
+        match parse_integer(argument)? {
+            ..=0 => Err(invalid_expire_time(command)),
             number => Self::new(command, unit, number, now_ms),
         }
     }
 
     /// Has a key expire then.
-    pub(super) fn apply(self, context: &mut Context<'_>, key: &Key) -> Result<(), Failure> {
+    pub(super) fn apply(self, context: &mut Context<'_>, key: &Key) -> Result<(), CommandError> {
         Ok(if self.ttl.is_some() {
             context.view.set_ttl(key, self.ttl)
         } else {
@@ -69,13 +69,13 @@ impl Deadline {
 /// The TTL that an `EXPIRE` or `PEXPIRE` without options sets. Returns `None` for any other command, and if the time is not in the future.
 pub(crate) fn plain_ttl(command: &str, arguments: &[Bytes], now_ms: i64) -> Option<Ttl> {
     match (command, arguments) {
-        ("expire", [_, time]) => Deadline::positive(command, EX, time, now_ms).ok()?.ttl,
-        ("pexpire", [_, time]) => Deadline::positive(command, PX, time, now_ms).ok()?.ttl,
+        ("expire", [_, time]) => Expiration::positive(command, EX, time, now_ms).ok()?.ttl,
+        ("pexpire", [_, time]) => Expiration::positive(command, PX, time, now_ms).ok()?.ttl,
         _ => None,
     }
 }
 
-fn invalid(command: &str) -> Failure {
+fn invalid_expire_time(command: &str) -> CommandError {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
@@ -86,45 +86,47 @@ fn expires_ms(context: &Context<'_>, ttl: Ttl) -> i64 {
 pub(super) fn expire(
     context: &mut Context<'_>,
     command: &str,
-    unit: Unit,
+    unit: TimeUnit,
     arguments: &[Bytes],
-) -> Answer {
+) -> CommandResult {
     let ([name, time], options) = split(arguments)?;
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     for option in options {
-        match word(option).as_str() {
+        match keyword(option).as_str() {
             "nx" => nx = true,
             "xx" => xx = true,
             "gt" => gt = true,
             "lt" => lt = true,
-            _ => return Err(format!("ERR Unsupported option {}", shown(option)).into()),
+            _ => return Err(format!("ERR Unsupported option {}", display_bytes(option)).into()),
         }
     }
     if nx && (xx || gt || lt) {
-        return Err(Failure::text(
+        return Err(CommandError::text(
             "ERR NX and XX, GT or LT options at the same time are not compatible",
         ));
     }
     if gt && lt {
-        return Err(Failure::text("ERR GT and LT options at the same time are not compatible"));
+        return Err(CommandError::text(
+            "ERR GT and LT options at the same time are not compatible",
+        ));
     }
-    let deadline = Deadline::new(command, unit, whole_number(time)?, context.now_ms())?;
+    let expiration = Expiration::new(command, unit, parse_integer(time)?, context.now_ms())?;
     let key = context.key(name)?;
     let applies = match context.view.ttl_before_write(&key)? {
         None => false,
         Some(None) => !xx && !gt,
         Some(Some(ttl)) => {
-            let present = expires_ms(context, ttl);
-            !nx && (!gt || deadline.at_ms > present) && (!lt || deadline.at_ms < present)
+            let current_ms = expires_ms(context, ttl);
+            !nx && (!gt || expiration.at_ms > current_ms) && (!lt || expiration.at_ms < current_ms)
         }
     };
     if applies {
-        deadline.apply(context, &key)?;
+        expiration.apply(context, &key)?;
     }
     Ok(applies.into())
 }
 
-pub(super) fn ttl(context: &mut Context<'_>, unit: Unit, arguments: &[Bytes]) -> Answer {
+pub(super) fn ttl(context: &mut Context<'_>, unit: TimeUnit, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else {
         return Ok(Reply::Integer(-2));
@@ -136,7 +138,7 @@ pub(super) fn ttl(context: &mut Context<'_>, unit: Unit, arguments: &[Bytes]) ->
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
 }
 
-pub(super) fn persist(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn persist(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
     let expires = context.view.ttl_before_write(&key)?.flatten().is_some();

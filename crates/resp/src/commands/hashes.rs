@@ -7,8 +7,8 @@ use kvstore_types::limits::INLINE_VALUE_BYTES_MAX;
 
 use super::{scan, strings::pairs};
 use crate::{
-    command::{Answer, Context, split, whole_number},
-    error::{Failure, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
+    command::{CommandResult, Context, parse_integer, split},
+    error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
     hash::{Element, Hash},
     numbers::{Float, integer},
     reply::Reply,
@@ -18,14 +18,14 @@ use crate::{
 const NUMBER_BYTES_MAX: usize = 330;
 
 /// Builds the replies of a command that reads a hash, and counts their memory.
-struct Reader<'a, 'b> {
+struct HashReplyBuilder<'a, 'b> {
     context: &'a mut Context<'b>,
     /// A large value holds a share of the memory budget for as long as a slice of it exists. A small one does not, so it is copied.
     can_slice: bool,
 }
 
-impl Reader<'_, '_> {
-    fn reply(&mut self, element: Option<Element<'_>>) -> Answer {
+impl HashReplyBuilder<'_, '_> {
+    fn reply(&mut self, element: Option<Element<'_>>) -> CommandResult {
         self.context.check_deadline()?;
         let Some(element) = element else {
             return self.context.charge(size_of::<Reply>()).map(|()| Reply::Null);
@@ -45,7 +45,7 @@ impl Reader<'_, '_> {
     fn replies<'e>(
         &mut self,
         elements: impl Iterator<Item = Element<'e>>,
-    ) -> Result<Vec<Reply>, Failure> {
+    ) -> Result<Vec<Reply>, CommandError> {
         elements.map(|element| self.reply(Some(element))).collect()
     }
 }
@@ -53,16 +53,16 @@ impl Reader<'_, '_> {
 fn read(
     context: &mut Context<'_>,
     name: &[u8],
-    command: impl FnOnce(&Hash, &mut Reader<'_, '_>) -> Answer,
-) -> Answer {
+    command: impl FnOnce(&Hash, &mut HashReplyBuilder<'_, '_>) -> CommandResult,
+) -> CommandResult {
     let key = context.key(name)?;
     let open = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    let answer = command(
+    let result = command(
         &open.hash,
-        &mut Reader { context, can_slice: open.stored_bytes > INLINE_VALUE_BYTES_MAX },
+        &mut HashReplyBuilder { context, can_slice: open.stored_bytes > INLINE_VALUE_BYTES_MAX },
     );
-    context.state.hashes.keep(key, open);
-    answer
+    context.state.hashes.put_back(key, open);
+    result
 }
 
 /// `added` are the names and values that the command may store.
@@ -70,8 +70,8 @@ fn update(
     context: &mut Context<'_>,
     name: &[u8],
     added: &[Bytes],
-    command: impl FnOnce(&mut Hash) -> Answer,
-) -> Answer {
+    command: impl FnOnce(&mut Hash) -> CommandResult,
+) -> CommandResult {
     // A byte takes up to six in JSON, and each string needs quotes and a separator.
     let growth_bytes =
         added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
@@ -84,7 +84,7 @@ fn update(
     )
 }
 
-pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> Answer {
+pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> CommandResult {
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
     update(context, name, added, |hash| {
@@ -92,97 +92,97 @@ pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]
     })
 }
 
-pub(super) fn hsetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hsetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, value], _) = split(arguments)?;
     update(context, name, arguments, |hash| {
         Ok((hash.get(field).is_none() && hash.set(field, value)).into())
     })
 }
 
-pub(super) fn hget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hget(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(context, name, |hash, reader| reader.reply(hash.get(field)))
+    read(context, name, |hash, builder| builder.reply(hash.get(field)))
 }
 
-pub(super) fn hmget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hmget(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
-    read(context, name, |hash, reader| {
+    read(context, name, |hash, builder| {
         fields
             .iter()
-            .map(|field| reader.reply(hash.get(field)))
+            .map(|field| builder.reply(hash.get(field)))
             .collect::<Result<_, _>>()
             .map(Reply::Array)
     })
 }
 
-pub(super) fn hgetall(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hgetall(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, reader| reader.replies(hash.pairs().flatten()).map(Reply::Map))
+    read(context, name, |hash, builder| builder.replies(hash.pairs().flatten()).map(Reply::Map))
 }
 
-pub(super) fn hkeys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hkeys(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, reader| {
-        reader.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array)
+    read(context, name, |hash, builder| {
+        builder.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array)
     })
 }
 
-pub(super) fn hvals(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hvals(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, reader| {
-        reader.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array)
+    read(context, name, |hash, builder| {
+        builder.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array)
     })
 }
 
-pub(super) fn hdel(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hdel(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
     update(context, name, &[], |hash| {
         Ok(Reply::count(fields.iter().filter(|field| hash.remove(field)).count()))
     })
 }
 
-pub(super) fn hexists(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hexists(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
     read(context, name, |hash, _| Ok(hash.get(field).is_some().into()))
 }
 
-pub(super) fn hlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hlen(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     read(context, name, |hash, _| Ok(Reply::count(hash.len())))
 }
 
-pub(super) fn hstrlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hstrlen(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
     read(context, name, |hash, _| {
         Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len())))
     })
 }
 
-pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
-    let ([name, field, by], _) = split(arguments)?;
-    let by = whole_number(by)?;
+pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, field, delta], _) = split(arguments)?;
+    let delta = parse_integer(delta)?;
     update(context, name, arguments, |hash| {
         let number = hash.get(field).map_or(Some(0), |value| integer(&value.bytes()));
         let sum = number
-            .ok_or(Failure::text("ERR hash value is not an integer"))?
-            .checked_add(by)
+            .ok_or(CommandError::text("ERR hash value is not an integer"))?
+            .checked_add(delta)
             .ok_or(OVERFLOW)?;
         hash.set_number(field, &sum.to_string());
         Ok(Reply::Integer(sum))
     })
 }
 
-pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
-    let ([name, field, by], _) = split(arguments)?;
-    let by = Some(Float::parse(by).ok_or(NOT_FLOAT)?)
-        .filter(|by| by.is_finite())
-        .ok_or(Failure::text("ERR value is NaN or Infinity"))?;
+pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, field, delta], _) = split(arguments)?;
+    let delta = Some(Float::parse(delta).ok_or(NOT_FLOAT)?)
+        .filter(|delta| delta.is_finite())
+        .ok_or(CommandError::text("ERR value is NaN or Infinity"))?;
     update(context, name, arguments, |hash| {
         let number =
             hash.get(field).map_or(Some(Float::ZERO), |value| Float::parse(&value.bytes()));
         let sum = number
-            .ok_or(Failure::text("ERR hash value is not a float"))?
-            .plus(by)
+            .ok_or(CommandError::text("ERR hash value is not a float"))?
+            .plus(delta)
             .ok_or(NOT_FINITE)?;
         hash.set_number(field, &sum);
         Ok(Reply::bulk(sum))
@@ -190,18 +190,18 @@ pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> An
 }
 
 /// All fields are on the first page, as those of Redis's small hashes are.
-pub(super) fn hscan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn hscan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, cursor], options) = split(arguments)?;
-    scan::cursor(cursor)?;
-    read(context, name, |hash, reader| {
-        let options = scan::Options::parse(if hash.len() == 0 { &[] } else { options })?;
+    scan::parse_cursor(cursor)?;
+    read(context, name, |hash, builder| {
+        let options = scan::ScanOptions::parse(if hash.len() == 0 { &[] } else { options })?;
         if options.type_name.is_some() {
             return Err(SYNTAX);
         }
         let mut found = Vec::new();
         for [field, value] in hash.pairs() {
-            if options.pattern.matches_before(&field.bytes(), reader.context.deadline)? {
-                found.extend([reader.reply(Some(field))?, reader.reply(Some(value))?]);
+            if options.pattern.matches_before(&field.bytes(), builder.context.deadline)? {
+                found.extend([builder.reply(Some(field))?, builder.reply(Some(value))?]);
             }
         }
         Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found)]))

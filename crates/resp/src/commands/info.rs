@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::{scan, subcommands::other_subcommand};
 use crate::{
     channels::Topic,
-    command::{Answer, Context, split, whole_number, word},
+    command::{CommandResult, Context, keyword, parse_integer, split},
     databases::Database,
-    error::{Failure, SYNTAX},
+    error::{CommandError, SYNTAX},
     keyspace::Count,
     reply::Reply,
 };
@@ -30,10 +30,10 @@ pub(crate) enum KeyCounts {
 }
 
 impl KeyCounts {
-    pub(crate) fn of(arguments: &[Bytes]) -> Self {
-        if asks_for(arguments, &["keyspace", "all", "everything"]) {
+    pub(crate) fn from_arguments(arguments: &[Bytes]) -> Self {
+        if requests_section(arguments, &["keyspace", "all", "everything"]) {
             Self::Exact
-        } else if arguments.is_empty() || asks_for(arguments, &["default"]) {
+        } else if arguments.is_empty() || requests_section(arguments, &["default"]) {
             Self::Estimated
         } else {
             Self::Omitted
@@ -41,13 +41,13 @@ impl KeyCounts {
     }
 }
 
-fn asks_for(arguments: &[Bytes], sections: &[&str]) -> bool {
+fn requests_section(arguments: &[Bytes], sections: &[&str]) -> bool {
     arguments.iter().any(|argument| {
         sections.iter().any(|section| argument.eq_ignore_ascii_case(section.as_bytes()))
     })
 }
 
-pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let node = context.node;
     let (uptime, memory) = (node.started_at.elapsed().as_secs(), resident_bytes());
     let server = format!(
@@ -92,9 +92,9 @@ pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         ("Cluster", "cluster_enabled:0\n".into()),
     ];
     sections.retain(|(name, _)| {
-        arguments.is_empty() || asks_for(arguments, &["all", "everything", "default", name])
+        arguments.is_empty() || requests_section(arguments, &["all", "everything", "default", name])
     });
-    let counts: Option<Vec<Count>> = match KeyCounts::of(arguments) {
+    let counts: Option<Vec<Count>> = match KeyCounts::from_arguments(arguments) {
         KeyCounts::Exact => Some(
             Database::all()
                 .map(|database| scan::count(context, database))
@@ -124,14 +124,18 @@ fn resident_bytes() -> u64 {
 }
 
 /// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is only validated.
-pub(super) fn memory(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn memory(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
-    let ("usage", [name, options @ ..]) = (&*word(subcommand), arguments) else {
+    let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {
         return other_subcommand("memory", subcommand, arguments.len());
     };
-    options.chunks(2).try_for_each(|option| -> Result<(), Failure> {
+    options.chunks(2).try_for_each(|option| -> Result<(), CommandError> {
         let ([option, samples], _) = split(option)?;
-        if word(option) == "samples" && whole_number(samples)? >= 0 { Ok(()) } else { Err(SYNTAX) }
+        if keyword(option) == "samples" && parse_integer(samples)? >= 0 {
+            Ok(())
+        } else {
+            Err(SYNTAX)
+        }
     })?;
     let key = context.key(name)?;
     let size = context

@@ -1,25 +1,26 @@
 //! Keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, MOVE.
 
 use bytes::Bytes;
-use kvstore_service::Right;
+use kvstore_service::Permission;
 use kvstore_types::{Key, Projection};
 
 use super::values::type_name;
 use crate::{
-    command::{Answer, Context, split, word},
+    command::{CommandResult, Context, keyword, split},
     databases::Database,
-    error::{Failure, SYNTAX},
+    error::{CommandError, SYNTAX},
     reply::Reply,
 };
 
-const NO_KEY: Failure = Failure::text("ERR no such key");
-const SAME_KEY: Failure = Failure::text("ERR source and destination objects are the same");
+const NO_KEY: CommandError = CommandError::text("ERR no such key");
+const SAME_KEY: CommandError =
+    CommandError::text("ERR source and destination objects are the same");
 
-pub(super) fn del(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
+pub(super) fn del(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
     let mut deleted = 0;
     for name in names {
         let key = context.key(name)?;
-        if context.view.contains(&key, Right::Write)? {
+        if context.view.contains(&key, Permission::Write)? {
             context.view.delete(&key)?;
             deleted += 1;
         }
@@ -27,15 +28,15 @@ pub(super) fn del(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
     Ok(Reply::Integer(deleted))
 }
 
-pub(super) fn exists(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
+pub(super) fn exists(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
     let mut found = 0;
     for name in names {
-        found += i64::from(context.view.contains(&context.key(name)?, Right::Read)?);
+        found += i64::from(context.view.contains(&context.key(name)?, Permission::Read)?);
     }
     Ok(Reply::Integer(found))
 }
 
-pub(super) fn type_of(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn type_of(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     Ok(Reply::status(
         context.view.get(&context.key(name)?, Projection::Full)?.as_ref().map_or("none", type_name),
@@ -44,7 +45,7 @@ pub(super) fn type_of(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
 
 /// What becomes of a key that is in the way.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Occupied {
+enum IfExists {
     Replace,
     Keep,
 }
@@ -54,10 +55,12 @@ fn copy_key(
     context: &mut Context<'_>,
     from: &Key,
     to: &Key,
-    occupied: Occupied,
-) -> Result<Option<bool>, Failure> {
+    if_exists: IfExists,
+) -> Result<Option<bool>, CommandError> {
     let Some(content) = context.view.get(from, Projection::Full)? else { return Ok(None) };
-    if from == to || (occupied == Occupied::Keep && context.view.contains(to, Right::Write)?) {
+    if from == to
+        || (if_exists == IfExists::Keep && context.view.contains(to, Permission::Write)?)
+    {
         return Ok(Some(false));
     }
     context.view.put(to, content)?;
@@ -68,45 +71,45 @@ fn rename_key(
     context: &mut Context<'_>,
     from: &Key,
     to: &Key,
-    occupied: Occupied,
-) -> Result<Option<bool>, Failure> {
-    let copied = copy_key(context, from, to, occupied)?;
+    if_exists: IfExists,
+) -> Result<Option<bool>, CommandError> {
+    let copied = copy_key(context, from, to, if_exists)?;
     if copied == Some(true) {
         context.view.delete(from)?;
     }
     Ok(copied)
 }
 
-pub(super) fn rename(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn rename(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
-    rename_key(context, &context.key(from)?, &context.key(to)?, Occupied::Replace)?
+    rename_key(context, &context.key(from)?, &context.key(to)?, IfExists::Replace)?
         .map(|_| Reply::OK)
         .ok_or(NO_KEY)
 }
 
-pub(super) fn renamenx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn renamenx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
-    rename_key(context, &context.key(from)?, &context.key(to)?, Occupied::Keep)?
+    rename_key(context, &context.key(from)?, &context.key(to)?, IfExists::Keep)?
         .map(Reply::from)
         .ok_or(NO_KEY)
 }
 
-pub(super) fn move_key(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn move_key(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, database], _) = split(arguments)?;
     let (to, from) = (Database::parse(database)?.key(name)?, context.key(name)?);
     if from == to {
         return Err(SAME_KEY);
     }
-    Ok((rename_key(context, &from, &to, Occupied::Keep)? == Some(true)).into())
+    Ok((rename_key(context, &from, &to, IfExists::Keep)? == Some(true)).into())
 }
 
-pub(super) fn copy(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn copy(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], options) = split(arguments)?;
-    let (mut database, mut occupied, mut options) =
-        (context.client.database, Occupied::Keep, options.iter());
+    let (mut database, mut if_exists, mut options) =
+        (context.client.database, IfExists::Keep, options.iter());
     while let Some(option) = options.next() {
-        match word(option).as_str() {
-            "replace" => occupied = Occupied::Replace,
+        match keyword(option).as_str() {
+            "replace" => if_exists = IfExists::Replace,
             "db" => database = Database::parse(options.next().ok_or(SYNTAX)?)?,
             _ => return Err(SYNTAX),
         }
@@ -115,5 +118,5 @@ pub(super) fn copy(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     if from == to {
         return Err(SAME_KEY);
     }
-    Ok((copy_key(context, &from, &to, occupied)? == Some(true)).into())
+    Ok((copy_key(context, &from, &to, if_exists)? == Some(true)).into())
 }

@@ -17,7 +17,7 @@ mod values;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kvstore_service::Need;
+use kvstore_service::ReadRequirement;
 
 pub(crate) use self::{
     counters::increment_of,
@@ -28,21 +28,22 @@ pub(crate) use self::{
     subcommands::{check_subcommand, has_wrong_arity},
 };
 use crate::{
-    command::{Answer, Context, Keys, Kind, Spec, Table},
-    error::Failure,
+    command::{CommandKind, CommandResult, CommandSpec, CommandTable, Context, Keys},
+    error::CommandError,
     reply::Reply,
 };
 
-pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| Table::new(SPECS));
+pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =
+    LazyLock::new(|| CommandTable::new(SPECS));
 
 macro_rules! commands {
     ($($name:literal $arity:literal $kind:ident $keys:ident $need:ident $handler:expr;)*) => {
-        &[$(Spec { name: $name, arity: $arity, kind: Kind::$kind, keys: Keys::$keys, need: Need::$need, handler: $handler },)*]
+        &[$(CommandSpec { name: $name, arity: $arity, kind: CommandKind::$kind, keys: Keys::$keys, need: ReadRequirement::$need, handler: $handler },)*]
     };
 }
 
-/// GET and SET come first: `Table::find` has their places.
-const SPECS: &[Spec] = commands! {
+/// GET and SET come first: `CommandTable::find` has their places.
+const SPECS: &[CommandSpec] = commands! {
     "get"           2 Get      First    Value   strings::get;
     "set"          -3 Write    First    Value   strings::set;
     "setex"         4 Write    First    Nothing strings::setex;
@@ -141,11 +142,11 @@ const SPECS: &[Spec] = commands! {
     "memory"       -2 Read     Second   Header  info::memory;
     "command"      -1 Plain    None     Nothing server::command;
     "config"       -2 Session  None     Nothing server::config;
-    "cluster"      -2 Session  None     Nothing |_, _| Err(Failure::text("ERR This instance has cluster support disabled"));
+    "cluster"      -2 Session  None     Nothing |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 
-fn not_in_transaction(_: &mut Context<'_>, _: &[Bytes]) -> Answer {
-    Err(Failure::text("ERR Command not allowed inside a transaction"))
+fn not_in_transaction(_: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+    Err(CommandError::text("ERR Command not allowed inside a transaction"))
 }
 
 #[cfg(test)]
@@ -153,12 +154,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_command_is_found_by_its_name_and_is_on_the_page() {
+    fn every_command_is_found_by_name_and_documented() {
         let page = include_str!("../../../../docs/guides/redis.md");
         let list = page.split("\n## ").find(|section| section.starts_with("Commands")).unwrap();
         for spec in SPECS {
             let name = spec.name.to_uppercase();
-            assert_eq!(TABLE.find(name.as_bytes()).map(|(_, found)| found.name), Some(spec.name));
+            assert_eq!(
+                COMMAND_TABLE.find(name.as_bytes()).map(|(_, found)| found.name),
+                Some(spec.name)
+            );
             assert!(
                 list.contains(&format!("`{name}`")),
                 "docs/guides/redis.md does not list {name}"

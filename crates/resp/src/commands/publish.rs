@@ -5,16 +5,16 @@ use bytes::Bytes;
 use super::subcommands::other_subcommand;
 use crate::{
     channels::{Topic, channel},
-    command::{Answer, Context, split, word},
-    error::Failure,
+    command::{CommandResult, Context, keyword, split},
+    error::CommandError,
     glob::Glob,
     reply::Reply,
 };
 
-pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, message], _) = split(arguments)?;
-    if !context.node.service.keeps_changes() {
-        return Err(Failure::text(
+    if !context.node.service.has_change_feed() {
+        return Err(CommandError::text(
             "ERR PUBLISH needs the embedded store or a cluster: PostgreSQL has no change feed here",
         ));
     }
@@ -28,12 +28,12 @@ pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
     )?))
 }
 
-pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let (channels, caller) = (&context.node.channels, context.view.caller());
     let may_see =
         |name: &[u8]| channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()));
-    Ok(match (word(subcommand).as_str(), arguments) {
+    Ok(match (keyword(subcommand).as_str(), arguments) {
         ("channels", [] | [_]) => {
             let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;
             let mut found = Vec::new();

@@ -1,14 +1,14 @@
 //! Listings: SCAN, KEYS, DBSIZE, RANDOMKEY, and flushing within a transaction. They reach the caller's prefixes alone.
 
 use bytes::Bytes;
-use kvstore_service::{Content, Right};
+use kvstore_service::{Permission, TransactionValue};
 use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
 
 use super::values::type_name;
 use crate::{
-    command::{Answer, Context, split, whole_number, word},
+    command::{CommandResult, Context, keyword, parse_integer, split},
     databases::Database,
-    error::{Failure, SYNTAX},
+    error::{CommandError, SYNTAX},
     glob::Glob,
     keyspace::Count,
     limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
@@ -17,29 +17,29 @@ use crate::{
 };
 
 /// Cursors stay below this, so that JavaScript and Lua keep all their digits.
-const CURSORS_END: u64 = 100_000_000_000_000;
+const CURSOR_LIMIT: u64 = 100_000_000_000_000;
 
 /// The options of SCAN and HSCAN.
-pub(super) struct Options<'a> {
+pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Glob<'a>,
     count: usize,
     pub(super) type_name: Option<String>,
 }
 
-impl<'a> Options<'a> {
-    pub(super) fn parse(arguments: &'a [Bytes]) -> Result<Self, Failure> {
+impl<'a> ScanOptions<'a> {
+    pub(super) fn parse(arguments: &'a [Bytes]) -> Result<Self, CommandError> {
         let mut options = Self { pattern: Glob::ALL, count: 0, type_name: None };
         for pair in arguments.chunks(2) {
             let ([option, value], _) = split(pair)?;
-            match word(option).as_str() {
+            match keyword(option).as_str() {
                 "match" => options.pattern = Glob::new(value)?,
                 "count" => {
-                    options.count = usize::try_from(whole_number(value)?)
+                    options.count = usize::try_from(parse_integer(value)?)
                         .ok()
                         .filter(|count| *count > 0)
                         .ok_or(SYNTAX)?
                 }
-                "type" => options.type_name = Some(word(value)),
+                "type" => options.type_name = Some(keyword(value)),
                 _ => return Err(SYNTAX),
             }
         }
@@ -47,38 +47,38 @@ impl<'a> Options<'a> {
     }
 }
 
-pub(super) fn cursor(argument: &[u8]) -> Result<u64, Failure> {
+pub(super) fn parse_cursor(argument: &[u8]) -> Result<u64, CommandError> {
     std::str::from_utf8(argument)
         .ok()
         .and_then(|text| text.parse().ok())
-        .ok_or(Failure::text("ERR invalid cursor"))
+        .ok_or(CommandError::text("ERR invalid cursor"))
 }
 
 /// Shows the keys of the next page. `false` where there was none left.
-fn page(
+fn visit_page(
     context: &mut Context<'_>,
     listing: &mut Listing,
     (limit, projection): (usize, Projection),
-    mut show: impl FnMut(&Key, &Content) -> Result<(), Failure>,
-) -> Result<bool, Failure> {
+    mut visit: impl FnMut(&Key, &TransactionValue) -> Result<(), CommandError>,
+) -> Result<bool, CommandError> {
     let Some(query) = listing.query(limit, projection) else { return Ok(false) };
     context.check_deadline()?;
     let mut result = Ok(());
     let next = context.view.list(&query, |key, content| {
-        if result.is_ok() && listing.shows(key) {
-            result = show(key, content);
+        if result.is_ok() && listing.includes(key) {
+            result = visit(key, content);
         }
     })?;
     result.and(listing.advance(next)).map(|()| true)
 }
 
-const NAMES: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
+const KEYS_ONLY: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
 
-pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([number], options) = split(arguments)?;
     let (number, options, database) =
-        (cursor(number)?, Options::parse(options)?, context.client.database);
-    let unknown = Failure::text(
+        (parse_cursor(number)?, ScanOptions::parse(options)?, context.client.database);
+    let unknown = CommandError::text(
         "ERR invalid cursor; this node does not know it (any more), so begin again with 0",
     );
     let after = (number != 0)
@@ -86,68 +86,70 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         .transpose()?;
     let mut listing = Listing::new(
         context.view.caller(),
-        Right::Read,
+        Permission::Read,
         database,
         &options.pattern.prefix(),
         after,
     )?;
     let projection =
         if options.type_name.is_some() { Projection::Full } else { Projection::Header };
-    let (mut names, mut left) = (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
+    let (mut names, mut remaining) =
+        (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
     let deadline = context.deadline;
     // A page ends with each of the caller's prefixes, and within each other database.
     for _ in 0..SCAN_PAGES_MAX {
-        let has_read = page(context, &mut listing, (left, projection), |key, content| {
-            left = left.saturating_sub(1);
-            let name = database.name(key);
-            if options.pattern.matches_before(&name, deadline)?
-                && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content))
-            {
-                names.push(Reply::bulk(name));
-            }
-            Ok(())
-        })?;
-        if !has_read || left < SCAN_KEYS_MIN / 2 {
+        let has_read =
+            visit_page(context, &mut listing, (remaining, projection), |key, content| {
+                remaining = remaining.saturating_sub(1);
+                let name = database.name(key);
+                if options.pattern.matches_before(&name, deadline)?
+                    && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content))
+                {
+                    names.push(Reply::bulk(name));
+                }
+                Ok(())
+            })?;
+        if !has_read || remaining < SCAN_KEYS_MIN / 2 {
             break;
         }
     }
     let next = listing.into_cursor().map_or(0, |key| {
-        let number = rand::random_range(1..CURSORS_END);
+        let number = rand::random_range(1..CURSOR_LIMIT);
         context.node.cursors.lock().insert(number, key, 0);
         number
     });
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(names)]))
 }
 
-pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([pattern], _) = split(arguments)?;
     let (pattern, database, deadline) =
         (Glob::new(pattern)?, context.client.database, context.deadline);
     let mut listing =
-        Listing::new(context.view.caller(), Right::Read, database, &pattern.prefix(), None)?;
+        Listing::new(context.view.caller(), Permission::Read, database, &pattern.prefix(), None)?;
     let (mut names, mut name_bytes, mut charged) = (Vec::new(), 0, 0);
-    while page(context, &mut listing, NAMES, |key, _| {
+    while visit_page(context, &mut listing, KEYS_ONLY, |key, _| {
         let name = database.name(key);
         if pattern.matches_before(&name, deadline)? {
             name_bytes += name.len();
             names.push(Reply::bulk(name));
         }
         if name_bytes > KEYS_BYTES_MAX {
-            Err(Failure::Limit("too many keys match; use SCAN"))
+            Err(CommandError::Limit("too many keys match; use SCAN"))
         } else {
             Ok(())
         }
     })? {
-        let weight = name_bytes + names.len() * size_of::<Reply>();
-        context.charge(weight - std::mem::replace(&mut charged, weight))?;
+        let memory_bytes = name_bytes + names.len() * size_of::<Reply>();
+        context.charge(memory_bytes - std::mem::replace(&mut charged, memory_bytes))?;
     }
     Ok(Reply::Array(names))
 }
 
-pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Count, Failure> {
-    let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
+pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Count, CommandError> {
+    let mut listing = Listing::new(context.view.caller(), Permission::Read, database, "", None)?;
     let mut count = Count::default();
-    while page(context, &mut listing, NAMES, |_, content| {
+    while visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
         count.keys += 1;
         count.expiring += usize::from(content.ttl.is_some());
         Ok(())
@@ -160,20 +162,20 @@ fn collect_page(
     context: &mut Context<'_>,
     listing: &mut Listing,
     keys: &mut Vec<Key>,
-) -> Result<bool, Failure> {
-    page(context, listing, NAMES, |key, _| {
+) -> Result<bool, CommandError> {
+    visit_page(context, listing, KEYS_ONLY, |key, _| {
         keys.push(key.clone());
         Ok(())
     })
 }
 
-pub(super) fn dbsize(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+pub(super) fn dbsize(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
     Ok(Reply::count(count(context, context.client.database)?.keys))
 }
 
-pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
     let database = context.client.database;
-    let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
+    let mut listing = Listing::new(context.view.caller(), Permission::Read, database, "", None)?;
     let mut keys = Vec::new();
     while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
     Ok(keys
@@ -186,18 +188,23 @@ pub(crate) fn flushed_databases(
     command: &str,
     arguments: &[Bytes],
     selected: Database,
-) -> Result<Vec<Database>, Failure> {
+) -> Result<Vec<Database>, CommandError> {
     if arguments.len() > 1
-        || arguments.iter().any(|mode| !matches!(word(mode).as_str(), "sync" | "async"))
+        || arguments.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async"))
     {
         return Err(SYNTAX);
     }
     Ok(Database::all().filter(|database| command == "flushall" || *database == selected).collect())
 }
 
-pub(super) fn flush(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> Answer {
+pub(super) fn flush(
+    context: &mut Context<'_>,
+    command: &str,
+    arguments: &[Bytes],
+) -> CommandResult {
     for database in flushed_databases(command, arguments, context.client.database)? {
-        let mut listing = Listing::new(context.view.caller(), Right::Write, database, "", None)?;
+        let mut listing =
+            Listing::new(context.view.caller(), Permission::Write, database, "", None)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {
             keys.drain(..).try_for_each(|key| context.view.delete(&key))?;

@@ -1,66 +1,71 @@
 //! EVAL and its family, and the node's cache of scripts.
 
 use bytes::Bytes;
-use kvstore_service::Right;
+use kvstore_service::Permission;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    command::{Answer, Context, split, whole_number, word},
-    error::Failure,
+    command::{CommandResult, Context, keyword, parse_integer, split},
+    error::CommandError,
     lua::{self, Access},
     node::Script,
     reply::Reply,
 };
 
 /// A token that reaches no entries must not take the threads of scripts.
-fn check_right(context: &Context<'_>) -> Result<(), Failure> {
+fn check_permission(context: &Context<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
     Ok(caller
-        .prefixes(if caller.has(Right::Write) { Right::Write } else { Right::Read })
+        .prefixes(if caller.has(Permission::Write) { Permission::Write } else { Permission::Read })
         .map(drop)?)
 }
 
 /// All clients of a node share its scripts, so a token that is limited to some keys must not remove them.
-fn check_flush_right(context: &Context<'_>) -> Result<(), Failure> {
+fn check_flush_permission(context: &Context<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
-    if caller.has(Right::Admin)
-        || caller.prefixes(Right::Write).is_ok_and(|prefixes| prefixes.contains(&""))
+    if caller.has(Permission::Admin)
+        || caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""))
     {
         return Ok(());
     }
-    Err(Failure::text(
+    Err(CommandError::text(
         "NOPERM SCRIPT FLUSH requires a token with the admin permission, or with the write permission for all keys",
     ))
 }
 
 /// Compiles a text, unless it is known. Gives it with its SHA-1.
-fn load(context: &Context<'_>, text: &[u8]) -> Result<(String, Script), Failure> {
-    let sha = lua::sha1_hex(text);
+fn load(context: &Context<'_>, source: &[u8]) -> Result<(String, Script), CommandError> {
+    let sha = lua::sha1_hex(source);
     if let Some(script) = context.node.scripts.lock().get(&sha) {
         return Ok((sha, script));
     }
-    let script = lua::compile(text)?;
+    let script = lua::compile(source)?;
     context.node.scripts.lock().insert(sha.clone(), script.clone(), script.bytecode.len());
     Ok((sha, script))
 }
 
-fn find(context: &Context<'_>, sha: &[u8]) -> Result<(String, Script), Failure> {
+fn find(context: &Context<'_>, sha: &[u8]) -> Result<(String, Script), CommandError> {
     let sha = String::from_utf8_lossy(sha.get(..41).unwrap_or(sha)).to_ascii_lowercase();
     let script = context.node.scripts.lock().get(&sha);
-    Ok((sha, script.ok_or(Failure::text("NOSCRIPT No matching script. Please use EVAL."))?))
+    Ok((sha, script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?))
 }
 
-type Source = fn(&Context<'_>, &[u8]) -> Result<(String, Script), Failure>;
+type ScriptLookup = fn(&Context<'_>, &[u8]) -> Result<(String, Script), CommandError>;
 
-fn run(context: &mut Context<'_>, source: Source, access: Access, arguments: &[Bytes]) -> Answer {
-    check_right(context)?;
+fn run(
+    context: &mut Context<'_>,
+    lookup: ScriptLookup,
+    access: Access,
+    arguments: &[Bytes],
+) -> CommandResult {
+    check_permission(context)?;
     let ([script, count], rest) = split(arguments)?;
-    let count = usize::try_from(whole_number(count)?)
-        .map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
+    let count = usize::try_from(parse_integer(count)?)
+        .map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
     let (keys, values) = rest
         .split_at_checked(count)
-        .ok_or(Failure::text("ERR Number of keys can't be greater than number of args"))?;
-    let (sha, script) = source(context, script)?;
+        .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
+    let (sha, script) = lookup(context, script)?;
     let access = if script.is_read_only { Access::Read } else { access };
     lua::run(
         context,
@@ -69,38 +74,42 @@ fn run(context: &mut Context<'_>, source: Source, access: Access, arguments: &[B
     )
 }
 
-pub(super) fn eval(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn eval(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     run(context, load, Access::Write, arguments)
 }
 
-pub(super) fn evalsha(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn evalsha(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     run(context, find, Access::Write, arguments)
 }
 
-pub(super) fn eval_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn eval_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     run(context, load, Access::Read, arguments)
 }
 
-pub(super) fn evalsha_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn evalsha_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     run(context, find, Access::Read, arguments)
 }
 
-pub(super) fn script(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn script(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
-    if word(subcommand) == "flush" { check_flush_right(context) } else { check_right(context) }?;
-    match (word(subcommand).as_str(), arguments) {
+    if keyword(subcommand) == "flush" {
+        check_flush_permission(context)
+    } else {
+        check_permission(context)
+    }?;
+    match (keyword(subcommand).as_str(), arguments) {
         ("load", [text]) => Ok(Reply::bulk(load(context, text)?.0)),
         ("exists", [_, ..]) => Ok(Reply::Array(
             arguments.iter().map(|sha| find(context, sha).is_ok().into()).collect(),
         )),
         ("flush", modes)
             if modes.len() < 2
-                && modes.iter().all(|mode| matches!(word(mode).as_str(), "sync" | "async")) =>
+                && modes.iter().all(|mode| matches!(keyword(mode).as_str(), "sync" | "async")) =>
         {
             context.node.scripts.lock().clear();
             Ok(Reply::OK)
         }
-        ("flush", _) => Err(Failure::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        ("flush", _) => Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
         _ => other_subcommand("script", subcommand, arguments.len()),
     }
 }

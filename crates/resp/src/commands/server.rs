@@ -4,35 +4,35 @@ use bytes::Bytes;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    command::{Answer, Context, Keys, Kind, Spec, split, word},
-    error::{Failure, SYNTAX},
+    command::{CommandKind, CommandResult, CommandSpec, Context, Keys, keyword, split},
+    error::{CommandError, SYNTAX},
     glob::Glob,
     limits::DATABASES,
     reply::Reply,
 };
 
-pub(super) fn ping(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn ping(_: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [] => Ok(Reply::status("PONG")),
         [message] => Ok(Reply::Bulk(message.clone())),
-        _ => Err(Failure::arity("ping")),
+        _ => Err(CommandError::arity("ping")),
     }
 }
 
-pub(super) fn echo(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn echo(_: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     Ok(arguments.first().cloned().into())
 }
 
-pub(super) fn time(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+pub(super) fn time(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
     let micros = context.view.now().as_micros();
     Ok(Reply::Array(
         [micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into(),
     ))
 }
 
-pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], patterns) = split(arguments)?;
-    let patterns = match (word(subcommand).as_str(), patterns) {
+    let patterns = match (keyword(subcommand).as_str(), patterns) {
         ("get", [_, ..]) => {
             patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>()
         }
@@ -60,11 +60,11 @@ pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     ))
 }
 
-pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let table = context.table;
-    let all = || Reply::Array(table.specs.iter().map(description).collect());
+    let all = || Reply::Array(table.specs.iter().map(command_info).collect());
     let Some((subcommand, arguments)) = arguments.split_first() else { return Ok(all()) };
-    let listed = |pattern: Glob<'_>| {
+    let list_matching = |pattern: Glob<'_>| {
         Reply::Array(
             table
                 .specs
@@ -74,38 +74,40 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
                 .collect(),
         )
     };
-    Ok(match (word(subcommand).as_str(), arguments) {
+    Ok(match (keyword(subcommand).as_str(), arguments) {
         ("count", []) => Reply::count(table.specs.len()),
         ("info", []) => all(),
         ("info", names) => {
             let described = names
                 .iter()
-                .map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| description(spec)));
+                .map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| command_info(spec)));
             Reply::Array(
                 described
-                    .map(|reply| context.charge(reply.weight()).map(|()| reply))
+                    .map(|reply| context.charge(reply.memory_bytes()).map(|()| reply))
                     .collect::<Result<_, _>>()?,
             )
         }
-        ("list", []) => listed(Glob::ALL),
-        ("list", [filter, by, value]) if word(filter) == "filterby" => match word(by).as_str() {
-            "pattern" => listed(Glob::new(&value.to_ascii_lowercase())?),
-            // There are no modules, and rights know no categories of commands.
-            "module" | "aclcat" => Reply::Array(Vec::new()),
-            _ => return Err(SYNTAX),
-        },
+        ("list", []) => list_matching(Glob::ALL),
+        ("list", [filter, by, value]) if keyword(filter) == "filterby" => {
+            match keyword(by).as_str() {
+                "pattern" => list_matching(Glob::new(&value.to_ascii_lowercase())?),
+                // There are no modules, and rights know no categories of commands.
+                "module" | "aclcat" => Reply::Array(Vec::new()),
+                _ => return Err(SYNTAX),
+            }
+        }
         ("list", _) => return Err(SYNTAX),
         ("getkeys", [name, rest @ ..]) => {
-            match table.find(name).ok_or(Failure::text("ERR Invalid command specified"))?.1 {
+            match table.find(name).ok_or(CommandError::text("ERR Invalid command specified"))?.1 {
                 spec if spec.keys == Keys::None => {
-                    return Err(Failure::text("ERR The command has no key arguments"));
+                    return Err(CommandError::text("ERR The command has no key arguments"));
                 }
-                spec if !spec.takes(arguments.len()) => {
-                    return Err(Failure::text(
+                spec if !spec.accepts(arguments.len()) => {
+                    return Err(CommandError::text(
                         "ERR Invalid number of arguments specified for command",
                     ));
                 }
-                spec => Reply::Array(spec.names(rest).cloned().map(Reply::Bulk).collect()),
+                spec => Reply::Array(spec.key_names(rest).cloned().map(Reply::Bulk).collect()),
             }
         }
         _ => return other_subcommand("command", subcommand, arguments.len()),
@@ -113,17 +115,21 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
 }
 
 /// A command as COMMAND INFO shows it, without categories, tips, key specifications and subcommands.
-fn description(spec: &Spec) -> Reply {
+fn command_info(spec: &CommandSpec) -> Reply {
     let flags = [
         ("write", spec.writes() && spec.name != "publish"),
         (
             "readonly",
-            matches!(spec.kind, Kind::Get | Kind::Read | Kind::Listing) && spec.name != "info",
+            matches!(spec.kind, CommandKind::Get | CommandKind::Read | CommandKind::Listing)
+                && spec.name != "info",
         ),
-        ("noscript", matches!(spec.kind, Kind::Session | Kind::Script | Kind::Mode)),
+        (
+            "noscript",
+            matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode),
+        ),
         ("movablekeys", spec.keys == Keys::Counted),
     ];
-    let places = match spec.keys {
+    let key_positions = match spec.keys {
         Keys::None | Keys::Counted => [0, 0, 0],
         Keys::First => [1, 1, 1],
         Keys::Second => [2, 2, 1],
@@ -138,10 +144,11 @@ fn description(spec: &Spec) -> Reply {
             .map(|(flag, _)| Reply::status(flag))
             .collect(),
     );
-    let head = [Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
+    let leading_fields = [Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
     Reply::Array(
-        head.into_iter()
-            .chain(places.map(Reply::Integer))
+        leading_fields
+            .into_iter()
+            .chain(key_positions.map(Reply::Integer))
             .chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4))
             .collect(),
     )

@@ -1,65 +1,72 @@
 //! Strings: GET, SET and their family. Reading a hash gives its JSON text; editing one is refused.
 
 use bytes::Bytes;
-use kvstore_service::{Content, Right};
+use kvstore_service::{Permission, TransactionValue};
 use kvstore_types::{Item, Key, Mutation, Projection};
 
 use super::{
-    expiry::{Deadline, EX, EXAT, PX, PXAT, Unit},
-    values::string,
+    expiry::{EX, EXAT, Expiration, PX, PXAT, TimeUnit},
+    values::read_string,
 };
 use crate::{
-    command::{Answer, Context, split, whole_number, word},
+    command::{CommandResult, Context, keyword, parse_integer, split},
     databases::Database,
-    error::{Failure, SYNTAX},
+    error::{CommandError, SYNTAX},
     hash::is_json,
     reply::Reply,
 };
 
 /// What the options of SET and GETEX say of the expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Timing<'a> {
+enum ExpiryOption<'a> {
     #[default]
-    Unsaid,
+    Unspecified,
     Keep,
     Persist,
-    At(Unit, &'a [u8]),
+    At(TimeUnit, &'a [u8]),
 }
 
 #[derive(Debug, Default)]
-struct Options<'a> {
+struct SetOptions<'a> {
     /// XX or NX: whether the key must be there.
-    presence: Option<bool>,
-    answers_value: bool,
-    timing: Timing<'a>,
+    must_exist: Option<bool>,
+    returns_value: bool,
+    expiry: ExpiryOption<'a>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> SetOptions<'a> {
     /// As in Redis, an option may be repeated, and two that contradict each other are an error.
-    fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, Failure> {
+    fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, CommandError> {
         let (mut options, mut arguments) = (Self::default(), arguments.iter());
         while let Some(option) = arguments.next() {
-            let mut at = |unit| arguments.next().map(|time| Timing::At(unit, time)).ok_or(SYNTAX);
-            let timing = match (command, word(option).as_str()) {
-                ("set", presence @ ("nx" | "xx")) if options.presence != Some(presence == "nx") => {
-                    options.presence = Some(presence == "xx");
+            let mut at =
+                |unit| arguments.next().map(|time| ExpiryOption::At(unit, time)).ok_or(SYNTAX);
+            let expiry = match (command, keyword(option).as_str()) {
+                ("set", must_exist @ ("nx" | "xx"))
+                    if options.must_exist != Some(must_exist == "nx") =>
+                {
+                    options.must_exist = Some(must_exist == "xx");
                     continue;
                 }
                 ("set", "get") => {
-                    options.answers_value = true;
+                    options.returns_value = true;
                     continue;
                 }
-                ("set", "keepttl") => Timing::Keep,
-                ("getex", "persist") => Timing::Persist,
+                ("set", "keepttl") => ExpiryOption::Keep,
+                ("getex", "persist") => ExpiryOption::Persist,
                 (_, "ex") => at(EX)?,
                 (_, "px") => at(PX)?,
                 (_, "exat") => at(EXAT)?,
                 (_, "pxat") => at(PXAT)?,
                 _ => return Err(SYNTAX),
             };
-            options.timing = match (options.timing, timing) {
-                (Timing::At(before, _), Timing::At(unit, _)) if before == unit => timing,
-                (before, _) if before == Timing::Unsaid || before == timing => timing,
+            options.expiry = match (options.expiry, expiry) {
+                (ExpiryOption::At(previous, _), ExpiryOption::At(unit, _)) if previous == unit => {
+                    expiry
+                }
+                (previous, _) if previous == ExpiryOption::Unspecified || previous == expiry => {
+                    expiry
+                }
                 _ => return Err(SYNTAX),
             };
         }
@@ -76,7 +83,7 @@ pub(crate) fn plain_puts(
     puts: &mut Vec<Item>,
 ) -> Option<()> {
     let ttl =
-        |unit, time: &[u8]| Deadline::positive(command, unit, time, now_ms).ok()?.ttl.map(Some);
+        |unit, time: &[u8]| Expiration::positive(command, unit, time, now_ms).ok()?.ttl.map(Some);
     let mut put = |name: &Bytes, value: &Bytes, ttl| {
         let mutation = Mutation::Put { value: value.clone().into(), ttl };
         puts.push(Item { key: database.key(name).ok()?, mutation, condition: None });
@@ -84,10 +91,12 @@ pub(crate) fn plain_puts(
     };
     match (command, arguments) {
         ("set", [name, value]) => put(name, value, None),
-        ("set", [name, value, options @ ..]) => match Options::parse(command, options).ok()? {
-            Options { presence: None, answers_value: false, timing: Timing::At(unit, time) } => {
-                put(name, value, ttl(unit, time)?)
-            }
+        ("set", [name, value, options @ ..]) => match SetOptions::parse(command, options).ok()? {
+            SetOptions {
+                must_exist: None,
+                returns_value: false,
+                expiry: ExpiryOption::At(unit, time),
+            } => put(name, value, ttl(unit, time)?),
             _ => None,
         },
         ("setex", [name, time, value]) => put(name, value, ttl(EX, time)?),
@@ -103,11 +112,15 @@ pub(crate) fn plain_puts(
 pub(super) fn pairs<'a>(
     command: &str,
     arguments: &'a [Bytes],
-) -> Result<&'a [[Bytes; 2]], Failure> {
-    if let (pairs, []) = arguments.as_chunks() { Ok(pairs) } else { Err(Failure::arity(command)) }
+) -> Result<&'a [[Bytes; 2]], CommandError> {
+    if let (pairs, []) = arguments.as_chunks() {
+        Ok(pairs)
+    } else {
+        Err(CommandError::arity(command))
+    }
 }
 
-fn value(context: &mut Context<'_>, key: &Key) -> Result<Option<Bytes>, Failure> {
+fn value(context: &mut Context<'_>, key: &Key) -> Result<Option<Bytes>, CommandError> {
     Ok(context.view.get(key, Projection::Full)?.map(|content| content.bytes))
 }
 
@@ -117,83 +130,93 @@ fn store(
     command: &str,
     name: &[u8],
     bytes: &Bytes,
-    options: &Options<'_>,
-) -> Answer {
-    let deadline = match options.timing {
-        Timing::At(unit, time) => Some(Deadline::positive(command, unit, time, context.now_ms())?),
+    options: &SetOptions<'_>,
+) -> CommandResult {
+    let expiration = match options.expiry {
+        ExpiryOption::At(unit, time) => {
+            Some(Expiration::positive(command, unit, time, context.now_ms())?)
+        }
         _ => None,
     };
     let key = context.key(name)?;
-    let before =
-        options.answers_value.then(|| value(context, &key).map(Reply::from)).transpose()?;
-    if let Some(is_wanted) = options.presence
-        && context.view.contains(&key, Right::Write)? != is_wanted
+    let previous =
+        options.returns_value.then(|| value(context, &key).map(Reply::from)).transpose()?;
+    if let Some(must_exist) = options.must_exist
+        && context.view.contains(&key, Permission::Write)? != must_exist
     {
-        return Ok(before.unwrap_or(Reply::Null));
+        return Ok(previous.unwrap_or(Reply::Null));
     }
-    let ttl = match deadline {
-        Some(deadline) => deadline.ttl,
-        None if options.timing == Timing::Keep => context.view.ttl_before_write(&key)?.flatten(),
+    let ttl = match expiration {
+        Some(expiration) => expiration.ttl,
+        None if options.expiry == ExpiryOption::Keep => {
+            context.view.ttl_before_write(&key)?.flatten()
+        }
         None => None,
     };
-    if deadline.is_some() && ttl.is_none() {
+    if expiration.is_some() && ttl.is_none() {
         context.view.delete(&key)?;
     } else {
-        context.view.put(&key, Content { bytes: bytes.clone(), media_type: None, ttl })?;
+        context.view.put(&key, TransactionValue { bytes: bytes.clone(), media_type: None, ttl })?;
     }
-    Ok(before.unwrap_or(Reply::OK))
+    Ok(previous.unwrap_or(Reply::OK))
 }
 
-pub(super) fn get(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn get(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     Ok(value(context, &context.key(name)?)?.into())
 }
 
-pub(super) fn set(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn set(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], options) = split(arguments)?;
-    store(context, "set", name, bytes, &Options::parse("set", options)?)
+    store(context, "set", name, bytes, &SetOptions::parse("set", options)?)
 }
 
-pub(super) fn setex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn setex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, time, bytes], _) = split(arguments)?;
     store(
         context,
         "setex",
         name,
         bytes,
-        &Options { timing: Timing::At(EX, time), ..Options::default() },
+        &SetOptions { expiry: ExpiryOption::At(EX, time), ..SetOptions::default() },
     )
 }
 
-pub(super) fn psetex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn psetex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, time, bytes], _) = split(arguments)?;
     store(
         context,
         "psetex",
         name,
         bytes,
-        &Options { timing: Timing::At(PX, time), ..Options::default() },
+        &SetOptions { expiry: ExpiryOption::At(PX, time), ..SetOptions::default() },
     )
 }
 
-pub(super) fn setnx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn setnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
     Ok((store(
         context,
         "setnx",
         name,
         bytes,
-        &Options { presence: Some(false), ..Options::default() },
+        &SetOptions { must_exist: Some(false), ..SetOptions::default() },
     )? == Reply::OK)
         .into())
 }
 
-pub(super) fn getset(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn getset(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
-    store(context, "getset", name, bytes, &Options { answers_value: true, ..Options::default() })
+    store(
+        context,
+        "getset",
+        name,
+        bytes,
+        &SetOptions { returns_value: true, ..SetOptions::default() },
+    )
 }
 
-pub(super) fn getdel(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn getdel(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
     let Some(bytes) = value(context, &key)? else { return Ok(Reply::Null) };
@@ -201,21 +224,21 @@ pub(super) fn getdel(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     Ok(Reply::Bulk(bytes))
 }
 
-pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
-    let (options, key) = (Options::parse("getex", options)?, context.key(name)?);
+    let (options, key) = (SetOptions::parse("getex", options)?, context.key(name)?);
     let Some(content) = context.view.get(&key, Projection::Full)? else { return Ok(Reply::Null) };
-    match options.timing {
-        Timing::At(unit, time) => {
-            Deadline::positive("getex", unit, time, context.now_ms())?.apply(context, &key)?
+    match options.expiry {
+        ExpiryOption::At(unit, time) => {
+            Expiration::positive("getex", unit, time, context.now_ms())?.apply(context, &key)?
         }
-        Timing::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
+        ExpiryOption::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
         _ => {}
     }
     Ok(Reply::Bulk(content.bytes))
 }
 
-pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
+pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
     context.charge(names.len() * size_of::<Reply>())?;
     names
         .iter()
@@ -224,36 +247,36 @@ pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
         .map(Reply::Array)
 }
 
-pub(super) fn mset(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn mset(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     for [name, bytes] in pairs("mset", arguments)? {
-        store(context, "mset", name, bytes, &Options::default())?;
+        store(context, "mset", name, bytes, &SetOptions::default())?;
     }
     Ok(Reply::OK)
 }
 
-pub(super) fn msetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn msetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     for [name, _] in pairs("msetnx", arguments)? {
-        if context.view.contains(&context.key(name)?, Right::Write)? {
+        if context.view.contains(&context.key(name)?, Permission::Write)? {
             return Ok(false.into());
         }
     }
     mset(context, arguments).map(|_| true.into())
 }
 
-pub(super) fn strlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn strlen(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     Ok(Reply::count(value(context, &context.key(name)?)?.map_or(0, |bytes| bytes.len())))
 }
 
-pub(super) fn getrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn getrange(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, start, end], _) = split(arguments)?;
-    let (start, end) = (whole_number(start)?, whole_number(end)?);
+    let (start, end) = (parse_integer(start)?, parse_integer(end)?);
     let bytes = value(context, &context.key(name)?)?.unwrap_or_default();
-    let place = |index: i64| {
+    let resolve_index = |index: i64| {
         let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
         if index < 0 { bytes.len().saturating_sub(distance) } else { distance }
     };
-    let range = place(start)..place(end).saturating_add(1).min(bytes.len());
+    let range = resolve_index(start)..resolve_index(end).saturating_add(1).min(bytes.len());
     Ok(Reply::Bulk(if range.is_empty() || (start < 0 && start > end) {
         Bytes::new()
     } else {
@@ -261,23 +284,23 @@ pub(super) fn getrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer
     }))
 }
 
-pub(super) fn append(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn append(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
     let key = context.key(name)?;
-    let before = string(context, &key)?.unwrap_or_default();
-    overwrite(context, &key, &before, before.bytes.len(), bytes)
+    let previous = read_string(context, &key)?.unwrap_or_default();
+    overwrite(context, &key, &previous, previous.bytes.len(), bytes)
 }
 
-pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, offset, bytes], _) = split(arguments)?;
-    let offset = usize::try_from(whole_number(offset)?)
-        .map_err(|_| Failure::text("ERR offset is out of range"))?;
+    let offset = usize::try_from(parse_integer(offset)?)
+        .map_err(|_| CommandError::text("ERR offset is out of range"))?;
     let key = context.key(name)?;
-    let before = string(context, &key)?.unwrap_or_default();
+    let previous = read_string(context, &key)?.unwrap_or_default();
     if bytes.is_empty() {
-        Ok(Reply::count(before.bytes.len()))
+        Ok(Reply::count(previous.bytes.len()))
     } else {
-        overwrite(context, &key, &before, offset, bytes)
+        overwrite(context, &key, &previous, offset, bytes)
     }
 }
 
@@ -285,22 +308,24 @@ pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer
 fn overwrite(
     context: &mut Context<'_>,
     key: &Key,
-    before: &Content,
+    previous: &TransactionValue,
     offset: usize,
     bytes: &[u8],
-) -> Answer {
-    let length = before.bytes.len().max(offset.saturating_add(bytes.len()));
+) -> CommandResult {
+    let length = previous.bytes.len().max(offset.saturating_add(bytes.len()));
     if length > context.node.service.limits().value_bytes_max {
-        return Err(Failure::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+        return Err(CommandError::text(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        ));
     }
     let mut new = Vec::with_capacity(length);
-    new.extend_from_slice(&before.bytes);
+    new.extend_from_slice(&previous.bytes);
     new.resize(length, 0);
     if let Some(part) = new.get_mut(offset..offset + bytes.len()) {
         part.copy_from_slice(bytes);
     }
     // Edited bytes are no JSON document any more, and must not turn into a hash.
-    let media_type = before.media_type.clone().filter(|_| !is_json(before));
-    context.view.put(key, Content { bytes: new.into(), media_type, ttl: before.ttl })?;
+    let media_type = previous.media_type.clone().filter(|_| !is_json(previous));
+    context.view.put(key, TransactionValue { bytes: new.into(), media_type, ttl: previous.ttl })?;
     Ok(Reply::count(length))
 }

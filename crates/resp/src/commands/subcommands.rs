@@ -1,8 +1,8 @@
 //! The table of subcommands. They are checked before a command is queued, as commands are.
 
 use crate::{
-    command::{Answer, takes, word},
-    error::Failure,
+    command::{CommandResult, arity_allows, keyword},
+    error::CommandError,
     reply::Reply,
 };
 
@@ -30,34 +30,43 @@ fn subcommands(command: &str) -> &'static [(&'static str, i8)] {
 }
 
 /// Checks the second word of a command with so many words, where that is a subcommand.
-pub(crate) fn check_subcommand(command: &str, second: &[u8], words: usize) -> Result<(), Failure> {
+pub(crate) fn check_subcommand(
+    command: &str,
+    subcommand: &[u8],
+    argument_count: usize,
+) -> Result<(), CommandError> {
     let known = subcommands(command);
-    if known.is_empty() || words < 2 {
+    if known.is_empty() || argument_count < 2 {
         return Ok(());
     }
-    let name = word(second);
+    let name = keyword(subcommand);
     match known.iter().chain([&("help", 2)]).find(|(known, _)| *known == name) {
-        Some((_, arity)) if takes(*arity, words) => Ok(()),
-        Some(_) => Err(Failure::arity(&format!("{command}|{name}"))),
-        None => Err(Failure::unknown_subcommand(&command.to_uppercase(), second)),
+        Some((_, arity)) if arity_allows(*arity, argument_count) => Ok(()),
+        Some(_) => Err(CommandError::arity(&format!("{command}|{name}"))),
+        None => Err(CommandError::unknown_subcommand(&command.to_uppercase(), subcommand)),
     }
 }
 
 /// Whether the second word is a known subcommand that does not accept this many words.
-pub(crate) fn has_wrong_arity(command: &str, second: &[u8], words: usize) -> bool {
-    subcommands(command)
-        .iter()
-        .any(|(name, arity)| second.eq_ignore_ascii_case(name.as_bytes()) && !takes(*arity, words))
+pub(crate) fn has_wrong_arity(command: &str, subcommand: &[u8], argument_count: usize) -> bool {
+    subcommands(command).iter().any(|(name, arity)| {
+        subcommand.eq_ignore_ascii_case(name.as_bytes()) && !arity_allows(*arity, argument_count)
+    })
 }
 
 /// HELP, or the error for what a command's handler does not take.
-pub(super) fn other_subcommand(command: &str, subcommand: &[u8], arguments: usize) -> Answer {
+pub(super) fn other_subcommand(
+    command: &str,
+    subcommand: &[u8],
+    arguments: usize,
+) -> CommandResult {
     check_subcommand(command, subcommand, arguments + 2)?;
-    if word(subcommand) != "help" {
+    if keyword(subcommand) != "help" {
         return Err(crate::error::SYNTAX);
     }
-    let head = format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.to_uppercase());
-    let lines =
-        [head].into_iter().chain(subcommands(command).iter().map(|(name, _)| name.to_uppercase()));
+    let heading = format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.to_uppercase());
+    let lines = [heading]
+        .into_iter()
+        .chain(subcommands(command).iter().map(|(name, _)| name.to_uppercase()));
     Ok(Reply::Array(lines.map(|line| Reply::Status(line.into())).collect()))
 }

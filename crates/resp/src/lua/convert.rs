@@ -6,8 +6,8 @@ use mlua::{Lua, Table, Value};
 
 use super::quota::{ELEMENT_BYTES, Quota};
 use crate::{
-    command::Answer,
-    error::{Failure, REPLY_TOO_LARGE, TOO_LONG},
+    command::CommandResult,
+    error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
     limits::{ARGUMENTS_MAX, REPLIES_BYTES_MAX, TABLE_DEPTH_MAX},
     memory_meter::MemoryMeter,
     reply::Reply,
@@ -27,17 +27,22 @@ pub(super) fn to_lua(lua: &Lua, quota: Quota, reply: Reply) -> mlua::Result<Valu
             quota.create_string(lua, &bytes).map(Value::String)
         }
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-        Reply::Array(all) | Reply::Set(all) | Reply::Map(all) | Reply::Push(all) => {
-            quota.check(lua, all.len() * ELEMENT_BYTES)?;
-            let table = lua.create_table_with_capacity(all.len(), 0)?;
-            all.into_iter().try_for_each(|element| table.raw_push(to_lua(lua, quota, element)?))?;
+        Reply::Array(elements)
+        | Reply::Set(elements)
+        | Reply::Map(elements)
+        | Reply::Push(elements) => {
+            quota.check(lua, elements.len() * ELEMENT_BYTES)?;
+            let table = lua.create_table_with_capacity(elements.len(), 0)?;
+            elements
+                .into_iter()
+                .try_for_each(|element| table.raw_push(to_lua(lua, quota, element)?))?;
             Ok(Value::Table(table))
         }
     }
 }
 
 /// The shortest text that reads back as the same number.
-pub(super) fn number_text(number: f64) -> String {
+pub(super) fn format_number(number: f64) -> String {
     match number.abs() {
         0.0 => "0".into(),
         _ if !number.is_finite() => number.to_string().to_lowercase(),
@@ -66,13 +71,13 @@ impl<'a> Exporter<'a> {
         values: &Table,
         count: usize,
         bytes_max: usize,
-    ) -> Result<Vec<Bytes>, Failure> {
-        let too_large = Failure::Limit("the script's command is too large");
+    ) -> Result<Vec<Bytes>, CommandError> {
+        let too_large = CommandError::Limit("the script's command is too large");
         if count > ARGUMENTS_MAX {
             return Err(too_large);
         }
         let mut bytes = 0;
-        let argument = |index| match values.raw_get(index).map_err(broken)? {
+        let argument = |index| match values.raw_get(index).map_err(lua_error)? {
             Value::String(text) => {
                 let text = text.as_bytes();
                 bytes += text.len();
@@ -83,8 +88,8 @@ impl<'a> Exporter<'a> {
                 Ok(Bytes::copy_from_slice(&text))
             }
             Value::Integer(number) => Ok(number.to_string().into()),
-            Value::Number(number) => Ok(number_text(number).into()),
-            _ => Err(Failure::text(
+            Value::Number(number) => Ok(format_number(number).into()),
+            _ => Err(CommandError::text(
                 "ERR Lua redis lib command arguments must be strings or integers",
             )),
         };
@@ -92,8 +97,8 @@ impl<'a> Exporter<'a> {
     }
 
     /// A script's result as its client gets it.
-    pub(super) fn reply(&mut self, value: &Value, depth: usize) -> Answer {
-        self.quota.check_time().map_err(|_| TOO_LONG)?;
+    pub(super) fn reply(&mut self, value: &Value, depth: usize) -> CommandResult {
+        self.quota.check_time().map_err(|_| TIMED_OUT)?;
         self.charge(size_of::<Reply>())?;
         Ok(match value {
             Value::Boolean(true) => Reply::Integer(1),
@@ -101,7 +106,7 @@ impl<'a> Exporter<'a> {
             Value::Number(number) => Reply::Integer(*number as i64),
             Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
             Value::Table(_) if depth >= TABLE_DEPTH_MAX => {
-                return Err(Failure::text("ERR reached lua stack limit"));
+                return Err(CommandError::text("ERR reached lua stack limit"));
             }
             Value::Table(table) => match self.tagged_scalar(table)? {
                 Some(reply) => reply,
@@ -113,7 +118,7 @@ impl<'a> Exporter<'a> {
 
     /// Converts a table such as `{err = "..."}`. It is not inlined, so that the recursion needs less stack.
     #[inline(never)]
-    fn tagged_scalar(&mut self, table: &Table) -> Result<Option<Reply>, Failure> {
+    fn tagged_scalar(&mut self, table: &Table) -> Result<Option<Reply>, CommandError> {
         if let Value::String(text) = field(table, "err")? {
             let text = text.as_bytes();
             let mut line = until_nul(&text);
@@ -160,7 +165,7 @@ impl<'a> Exporter<'a> {
         )
     }
 
-    fn collection(&mut self, table: &Table, depth: usize) -> Answer {
+    fn collection(&mut self, table: &Table, depth: usize) -> CommandResult {
         let mut elements = Vec::new();
         let (source, kind) = match (field(table, "map")?, field(table, "set")?) {
             (Value::Table(map), _) => (map, Collection::Map),
@@ -178,11 +183,11 @@ impl<'a> Exporter<'a> {
         })
     }
 
-    fn copy(&mut self, bytes: &[u8]) -> Result<Bytes, Failure> {
+    fn copy(&mut self, bytes: &[u8]) -> Result<Bytes, CommandError> {
         self.charge(bytes.len()).map(|()| Bytes::copy_from_slice(bytes))
     }
 
-    fn charge(&mut self, bytes: usize) -> Result<(), Failure> {
+    fn charge(&mut self, bytes: usize) -> Result<(), CommandError> {
         if self.meter.bytes() + bytes > REPLIES_BYTES_MAX {
             Err(REPLY_TOO_LARGE)
         } else {
@@ -201,21 +206,21 @@ enum Collection {
 impl Collection {
     /// The values that make up the reply. The iterator is boxed to keep it out of the recursion's stack frames.
     #[inline(never)]
-    fn values(self, table: &Table) -> Box<dyn Iterator<Item = Result<Value, Failure>> + '_> {
-        let pairs = || table.pairs::<Value, Value>().map(|pair| pair.map_err(broken));
+    fn values(self, table: &Table) -> Box<dyn Iterator<Item = Result<Value, CommandError>> + '_> {
+        let pairs = || table.pairs::<Value, Value>().map(|pair| pair.map_err(lua_error));
         match self {
             Self::Map => Box::new(pairs().flat_map(|pair| {
                 [pair.clone().map(|(name, _)| name), pair.map(|(_, value)| value)]
             })),
             Self::Set => Box::new(pairs().map(|pair| pair.map(|(member, _)| member))),
-            Self::Array => Box::new(table.sequence_values().map(|value| value.map_err(broken))),
+            Self::Array => Box::new(table.sequence_values().map(|value| value.map_err(lua_error))),
         }
     }
 }
 
 #[inline(never)]
-fn field(table: &Table, name: &str) -> Result<Value, Failure> {
-    table.raw_get(name).map_err(broken)
+fn field(table: &Table, name: &str) -> Result<Value, CommandError> {
+    table.raw_get(name).map_err(lua_error)
 }
 
 /// Redis treats errors and status replies as C strings.
@@ -223,6 +228,6 @@ fn until_nul(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-fn broken(error: mlua::Error) -> Failure {
+fn lua_error(error: mlua::Error) -> CommandError {
     format!("ERR {error}").into()
 }

@@ -16,8 +16,8 @@ use super::{
     quota::Quota,
 };
 use crate::{
-    command::Answer,
-    error::{Failure, TOO_LONG, shown},
+    command::CommandResult,
+    error::{CommandError, TIMED_OUT, display_bytes},
     limits::TABLE_DEPTH_MAX,
     reply::Reply,
 };
@@ -39,7 +39,7 @@ pub(crate) struct Invocation<'a> {
 /// The resources that a script can use outside its interpreter.
 pub(super) struct Host<'a> {
     /// Runs a command, given as its name and arguments.
-    pub(super) call: &'a mut dyn FnMut(&[Bytes]) -> Answer,
+    pub(super) call: &'a mut dyn FnMut(&[Bytes]) -> CommandResult,
     pub(super) command_bytes_max: usize,
     /// The budget for values that are copied out of the heap.
     pub(super) budget: &'a Budget,
@@ -49,7 +49,7 @@ pub(super) struct Host<'a> {
 #[derive(Debug)]
 pub(super) enum Interruption {
     OutOfMemory,
-    Failed(Failure),
+    Failed(CommandError),
 }
 
 pub(super) struct Interpreter {
@@ -73,7 +73,7 @@ impl Interpreter {
                 Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes())))
             })?,
             lua.create_function(|_, text: LuaString| {
-                tracing::debug!(text = ?shown(&text.as_bytes()), "a script logs");
+                tracing::debug!(text = ?display_bytes(&text.as_bytes()), "a script logs");
                 Ok(())
             })?,
             lua.create_function(
@@ -123,9 +123,9 @@ impl Interpreter {
         let mut fatal = None;
         let result = self.call(invocation, host, &mut fatal);
         match (fatal, result) {
-            (Some(failure), _) => Err(Interruption::Failed(failure)),
+            (Some(error), _) => Err(Interruption::Failed(error)),
             (None, Ok(answer)) => answer.map_err(Interruption::Failed),
-            (None, Err(_)) if quota.check_time().is_err() => Err(Interruption::Failed(TOO_LONG)),
+            (None, Err(_)) if quota.check_time().is_err() => Err(Interruption::Failed(TIMED_OUT)),
             // The runner reports the errors of the script itself, so every other error comes from a failed allocation.
             (None, Err(_)) => Err(Interruption::OutOfMemory),
         }
@@ -136,15 +136,15 @@ impl Interpreter {
         &self,
         invocation: &Invocation<'_>,
         host: Host<'_>,
-        fatal: &mut Option<Failure>,
-    ) -> mlua::Result<Answer> {
+        fatal: &mut Option<CommandError>,
+    ) -> mlua::Result<CommandResult> {
         let (lua, quota, Host { call, command_bytes_max, budget }) =
             (&self.lua, self.quota.get(), host);
         let chunk =
             lua.load(invocation.bytecode).set_mode(ChunkMode::Binary).set_name("@user_script");
         let script = chunk.set_environment(self.environment.clone()).into_function()?;
-        let list = |all: &[Bytes]| {
-            to_lua(lua, quota, Reply::Array(all.iter().cloned().map(Reply::Bulk).collect()))
+        let list = |items: &[Bytes]| {
+            to_lua(lua, quota, Reply::Array(items.iter().cloned().map(Reply::Bulk).collect()))
         };
         let (keys, values) = (list(invocation.keys)?, list(invocation.values)?);
         let (status, result, line): (LuaString, Value, Option<i64>) = lua.scope(|scope| {
@@ -157,11 +157,11 @@ impl Interpreter {
                             .and_then(|arguments| call(&arguments))
                         {
                             Ok(reply) => to_lua(lua, quota, reply),
-                            Err(failure @ Failure::Text(_)) => {
-                                to_lua(lua, quota, failure.into_reply())
+                            Err(error @ CommandError::Text(_)) => {
+                                to_lua(lua, quota, error.into_reply())
                             }
-                            Err(failure) => {
-                                *fatal = Some(failure);
+                            Err(error) => {
+                                *fatal = Some(error);
                                 Err(mlua::Error::runtime("the command was rejected"))
                             }
                         }
@@ -249,7 +249,7 @@ mod tests {
     /// Scripts run on threads with 2 MiB of stack. This test keeps 128 KiB of that in reserve. An optimized build needs far less
     /// stack than a test build.
     #[test]
-    fn the_deepest_recursion_fits_on_the_stack() {
+    fn deepest_recursion_fits_on_the_stack() {
         let source = "local list, map = {1}, {a = 1} for i = 2, 1000 do list, map = {list}, {a = map} end
             local function dive()
                 local is_deeper = pcall(string.gsub, 'a', 'a', dive)
@@ -258,7 +258,7 @@ mod tests {
             dive() return list";
         let thread = std::thread::Builder::new()
             .stack_size((2 << 20) - (128 << 10))
-            .spawn(move || run(source, &[], 64 << 20).map(|reply| reply.weight()));
+            .spawn(move || run(source, &[], 64 << 20).map(|reply| reply.memory_bytes()));
         assert_eq!(thread.unwrap().join().unwrap().unwrap(), 1_001 * size_of::<Reply>());
     }
 }

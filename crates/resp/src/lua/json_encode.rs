@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::{convert::number_text, quota::Quota};
+use super::{convert::format_number, quota::Quota};
 
 /// Strings are escaped in chunks of this size, with a check of the quota before each one.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -139,7 +139,7 @@ impl Encoder<'_> {
             Value::Boolean(is_true) => is_true.to_string(),
             Value::Integer(number) => number.to_string(),
             Value::Number(number) if number.is_finite() || self.allows_invalid_numbers => {
-                number_text(*number)
+                format_number(*number)
             }
             Value::Number(_) => return Err(unsupported("number", "must not be NaN or Inf")),
             Value::String(text) => return self.string(&text.as_bytes()),

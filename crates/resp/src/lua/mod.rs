@@ -18,9 +18,9 @@ use self::{
     quota::Quota,
 };
 use crate::{
-    command::{Answer, Context, Kind},
+    command::{CommandKind, CommandResult, Context},
     commands::has_wrong_arity,
-    error::{Failure, shown},
+    error::{CommandError, display_bytes},
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
     node::Script,
 };
@@ -36,12 +36,12 @@ pub(crate) enum Access {
 }
 
 /// Compiles a client's text. Bytecode is never taken from a client: Luau trusts it.
-pub(crate) fn compile(text: &[u8]) -> Result<Script, Failure> {
-    if text.len() > SCRIPT_BYTES_MAX {
+pub(crate) fn compile(source: &[u8]) -> Result<Script, CommandError> {
+    if source.len() > SCRIPT_BYTES_MAX {
         return Err(format!("ERR a script has at most {SCRIPT_BYTES_MAX} bytes").into());
     }
-    let (shebang, body) = text.split_at(if text.starts_with(b"#!") {
-        memchr::memchr(b'\n', text).unwrap_or(text.len())
+    let (shebang, body) = source.split_at(if source.starts_with(b"#!") {
+        memchr::memchr(b'\n', source).unwrap_or(source.len())
     } else {
         0
     });
@@ -54,7 +54,7 @@ pub(crate) fn compile(text: &[u8]) -> Result<Script, Failure> {
             .join()
             .ok()
     });
-    match compiled.ok_or(Failure::Limit("no thread is left to compile the script"))? {
+    match compiled.ok_or(CommandError::Limit("no thread is left to compile the script"))? {
         Ok(bytecode) => Ok(Script { bytecode: bytecode.into(), is_read_only }),
         Err(message) => {
             Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
@@ -67,24 +67,28 @@ fn error_text(error: mlua::Error) -> String {
 }
 
 /// Reads a first line such as `#!lua flags=no-writes`.
-fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, Failure> {
+fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
     let mut words = shebang.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
-        return Err(format!("ERR Unexpected engine in script shebang: {}", shown(engine)).into());
+        return Err(
+            format!("ERR Unexpected engine in script shebang: {}", display_bytes(engine)).into()
+        );
     }
     let mut is_read_only = false;
     for option in words {
         let flags = option
             .strip_prefix(b"flags=")
-            .ok_or_else(|| format!("ERR Unknown lua shebang option: {}", shown(option)))?;
+            .ok_or_else(|| format!("ERR Unknown lua shebang option: {}", display_bytes(option)))?;
         for flag in flags.split(|byte| *byte == b',') {
             match flag {
                 b"no-writes" => is_read_only = true,
                 b"" | b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => {
-                    return Err(
-                        format!("ERR Unexpected flag in script shebang: {}", shown(flag)).into()
-                    );
+                    return Err(format!(
+                        "ERR Unexpected flag in script shebang: {}",
+                        display_bytes(flag)
+                    )
+                    .into());
                 }
             }
         }
@@ -102,13 +106,13 @@ pub(crate) fn run(
     context: &mut Context<'_>,
     invocation: &Invocation<'_>,
     access: Access,
-) -> Answer {
+) -> CommandResult {
     let (node, database) = (context.node, context.client.database);
     let budget_bytes = usize::try_from(node.service.budget().limit()).unwrap_or(usize::MAX);
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
         let heap_bytes = if heap_bytes < budget_bytes { heap_bytes } else { budget_bytes / 2 };
-        let _share = (attempt > 0).then(|| context.view.reserve(heap_bytes)).transpose()?;
+        let _reservation = (attempt > 0).then(|| context.view.reserve(heap_bytes)).transpose()?;
         let interpreter = INTERPRETER
             .take()
             .map_or_else(Interpreter::new, Ok)
@@ -119,7 +123,7 @@ pub(crate) fn run(
             let call = &mut |arguments: &[Bytes]| {
                 // The reply to the previous command is on the script's heap by now.
                 context.state.meter.release_to(charged);
-                command(context, access, arguments)
+                call_command(context, access, arguments)
             };
             let host = Host {
                 call,
@@ -146,28 +150,34 @@ pub(crate) fn run(
             }
         }
     }
-    Err(Failure::Limit("the script needs too much memory, and was undone"))
+    Err(CommandError::Limit("the script needs too much memory, and was undone"))
 }
 
 /// What `redis.call` and `redis.pcall` do.
-fn command(context: &mut Context<'_>, access: Access, arguments: &[Bytes]) -> Answer {
-    let (name, rest) = arguments
-        .split_first()
-        .ok_or(Failure::text("ERR Please specify at least one argument for this redis lib call"))?;
+fn call_command(context: &mut Context<'_>, access: Access, arguments: &[Bytes]) -> CommandResult {
+    let (name, rest) = arguments.split_first().ok_or(CommandError::text(
+        "ERR Please specify at least one argument for this redis lib call",
+    ))?;
     let (_, spec) = context
         .table
         .find(name)
-        .ok_or(Failure::text("ERR Unknown Redis command called from script"))?;
-    if !spec.takes(arguments.len())
-        || rest.first().is_some_and(|second| has_wrong_arity(spec.name, second, arguments.len()))
+        .ok_or(CommandError::text("ERR Unknown Redis command called from script"))?;
+    if !spec.accepts(arguments.len())
+        || rest
+            .first()
+            .is_some_and(|subcommand| has_wrong_arity(spec.name, subcommand, arguments.len()))
     {
-        return Err(Failure::text("ERR Wrong number of args calling Redis command from script"));
+        return Err(CommandError::text(
+            "ERR Wrong number of args calling Redis command from script",
+        ));
     }
-    if matches!(spec.kind, Kind::Session | Kind::Script | Kind::Mode) {
-        return Err(Failure::text("ERR This Redis command is not allowed from script"));
+    if matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode) {
+        return Err(CommandError::text("ERR This Redis command is not allowed from script"));
     }
     if access == Access::Read && spec.writes() {
-        return Err(Failure::text("ERR Write commands are not allowed from read-only scripts."));
+        return Err(CommandError::text(
+            "ERR Write commands are not allowed from read-only scripts.",
+        ));
     }
     context.call(spec, rest)
 }

@@ -8,27 +8,29 @@ use std::{
 };
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kvstore_storage::{Held, Reason};
+use kvstore_storage::{Reason, Reserved};
 use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
-    job::{Attempt, Job, Need},
-    key_locks::{KeyLocks, Locker},
-    threads::Threads,
-    view::View,
+    job::{Attempt, Job, ReadRequirement},
+    key_locks::{KeyLocks, LockRequest},
+    threads::ThreadPools,
+    view::TransactionView,
 };
-use crate::{Caller, Service, ServiceError, limits::TRANSACTION_READS_MAX, service::Written};
+use crate::{
+    Caller, Service, ServiceError, limits::TRANSACTION_READS_MAX, service::BatchWriteOutcome,
+};
 
 /// The locks and threads that the transactions of a node share. Cheap to clone.
 #[derive(Clone)]
-pub struct Transactions {
+pub struct TransactionManager {
     service: Service,
     pub(super) locks: Arc<KeyLocks<Job>>,
-    pub(super) threads: Arc<Threads>,
+    pub(super) threads: Arc<ThreadPools>,
 }
 
-impl Transactions {
+impl TransactionManager {
     /// The transactions over this service's store. A node has one, or its transactions conflict with each other.
     #[must_use]
     pub fn new(service: Service) -> Self {
@@ -38,7 +40,7 @@ impl Transactions {
     /// Runs groups that hold their locks. Each group is a separate task, so a client that disconnects does not stop the other jobs.
     pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<Job>>) {
         for jobs in groups {
-            let group = Group {
+            let group = TransactionGroup {
                 transactions: self.clone(),
                 keys: jobs.iter().flat_map(Job::keys).cloned().collect(),
             };
@@ -50,18 +52,18 @@ impl Transactions {
 }
 
 /// The locks of a group. Dropping them, also in a panic, starts the groups that waited.
-struct Group {
-    transactions: Transactions,
+struct TransactionGroup {
+    transactions: TransactionManager,
     keys: Vec<Key>,
 }
 
-impl Drop for Group {
+impl Drop for TransactionGroup {
     fn drop(&mut self) {
         self.transactions.start(self.transactions.locks.unlock(&self.keys));
     }
 }
 
-impl Group {
+impl TransactionGroup {
     async fn run(mut self, mut jobs: Vec<Job>) {
         let is_shared = jobs.len() > 1;
         let result = self.commit(&mut jobs).await;
@@ -139,29 +141,38 @@ impl Group {
     }
 
     /// Reads the declared keys. They need no common snapshot, since the commit validates them.
-    async fn read(&self, jobs: &mut [Job], caller: Arc<Caller>) -> Result<View, ServiceError> {
+    async fn read(
+        &self,
+        jobs: &mut [Job],
+        caller: Arc<Caller>,
+    ) -> Result<TransactionView, ServiceError> {
         let service = &self.transactions.service;
-        let reads = stream::iter(needs(jobs)).map(|(key, need): (Key, Need)| async move {
-            let projection =
-                if need == Need::Value { Projection::Full } else { Projection::Header };
-            service
-                .store
-                .read(&key, projection, Consistency::Linearizable)
-                .await
-                .map(|entry| (key, entry))
-        });
+        let reads = stream::iter(read_requirements(jobs)).map(
+            |(key, need): (Key, ReadRequirement)| async move {
+                let projection = if need == ReadRequirement::Value {
+                    Projection::Full
+                } else {
+                    Projection::Header
+                };
+                service
+                    .store
+                    .read(&key, projection, Consistency::Linearizable)
+                    .await
+                    .map(|entry| (key, entry))
+            },
+        );
         let entries: Result<Vec<_>, _> =
             reads.buffer_unordered(TRANSACTION_READS_MAX).try_collect().await;
         match entries {
             Ok(entries) => {
-                let mut view = View::new(service, caller);
+                let mut view = TransactionView::new(service, caller);
                 entries.into_iter().for_each(|(key, entry)| view.insert(&key, entry));
                 Ok(view)
             }
             Err(error) => {
-                let keys: Vec<Key> = needs(jobs)
+                let keys: Vec<Key> = read_requirements(jobs)
                     .into_iter()
-                    .filter(|(_, need)| *need == Need::Value)
+                    .filter(|(_, need)| *need == ReadRequirement::Value)
                     .map(|(key, _)| key)
                     .collect();
                 Err(service.classify_read_error(error.into(), &keys).await)
@@ -176,9 +187,9 @@ impl Group {
         jobs: &mut [Job],
         batch: &WriteBatch,
         caller: Arc<Caller>,
-    ) -> Result<Option<View>, ServiceError> {
+    ) -> Result<Option<TransactionView>, ServiceError> {
         let service = &self.transactions.service;
-        let keys: HashSet<Key> = needs(jobs)
+        let keys: HashSet<Key> = read_requirements(jobs)
             .into_keys()
             .chain(batch.items().iter().map(|item| item.key.clone()))
             .collect();
@@ -192,10 +203,10 @@ impl Group {
             .await
             .map_err(ServiceError::from)
         {
-            Ok(Held { value: entries, share }) => {
-                let mut view = View::new(service, caller);
+            Ok(Reserved { value: entries, reservation }) => {
+                let mut view = TransactionView::new(service, caller);
                 keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
-                view.shares.push(share);
+                view.reservations.push(reservation);
                 view.snapshot_keys = keys.len();
                 Ok(Some(view))
             }
@@ -204,7 +215,11 @@ impl Group {
         }
     }
 
-    async fn attempt(&self, mut view: View, jobs: &mut Vec<Job>) -> Result<Attempt, ServiceError> {
+    async fn attempt(
+        &self,
+        mut view: TransactionView,
+        jobs: &mut Vec<Job>,
+    ) -> Result<Attempt, ServiceError> {
         let pool = if jobs.iter().any(|job| job.transaction.may_block) {
             &self.transactions.threads.blocking
         } else if view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum()) {
@@ -223,7 +238,8 @@ impl Group {
     /// Returns the keys whose conditions failed.
     async fn write(&self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
         let batch = Arc::new(batch);
-        let Written::ConditionFailed(failed) = self.transactions.service.write(&batch).await?
+        let BatchWriteOutcome::ConditionFailed(failed) =
+            self.transactions.service.write(&batch).await?
         else {
             return Ok(HashSet::new());
         };
@@ -232,7 +248,7 @@ impl Group {
             .filter_map(|failed| batch.items().get(failed.index))
             .map(|item| item.key.clone())
             .collect();
-        if keys.is_empty() { Err(ServiceError::broken_outcome()) } else { Ok(keys) }
+        if keys.is_empty() { Err(ServiceError::unexpected_outcome()) } else { Ok(keys) }
     }
 
     /// Locks the keys that jobs used without declaring them. A job that committed without those locks could make the job that holds them
@@ -253,7 +269,9 @@ impl Group {
             let declared: HashSet<&Key> = job.keys().collect();
             let undeclared: Vec<_> =
                 job.usage.keys.iter().filter(|key| !declared.contains(key)).cloned().collect();
-            job.transaction.keys.extend(undeclared.into_iter().map(|key| (key, Need::Nothing)));
+            job.transaction
+                .keys
+                .extend(undeclared.into_iter().map(|key| (key, ReadRequirement::Nothing)));
             true
         };
         let waiting: Vec<Job> = jobs.extract_if(.., lacks_lock).collect();
@@ -270,17 +288,19 @@ impl Group {
 }
 
 /// The declared keys that must be read, each with the greatest need that a job has for it.
-fn needs(jobs: &[Job]) -> HashMap<Key, Need> {
-    let mut needs = HashMap::new();
-    for (key, need) in
-        jobs.iter().flat_map(|job| &job.transaction.keys).filter(|(_, need)| *need != Need::Nothing)
+fn read_requirements(jobs: &[Job]) -> HashMap<Key, ReadRequirement> {
+    let mut read_requirements = HashMap::new();
+    for (key, need) in jobs
+        .iter()
+        .flat_map(|job| &job.transaction.keys)
+        .filter(|(_, need)| *need != ReadRequirement::Nothing)
     {
-        needs
+        read_requirements
             .entry(key.clone())
-            .and_modify(|known: &mut Need| *known = (*known).max(*need))
+            .and_modify(|current: &mut ReadRequirement| *current = (*current).max(*need))
             .or_insert(*need);
     }
-    needs
+    read_requirements
 }
 
 fn finish(jobs: Vec<Job>, result: &Result<(), ServiceError>) {

@@ -7,8 +7,8 @@ use kvstore_types::{Key, WriteBatch};
 use tokio::time::Instant;
 
 use super::{
-    key_locks::{Locker, Pace},
-    view::{Usage, View},
+    key_locks::{JobSpeed, LockRequest},
+    view::{KeyUsage, TransactionView},
 };
 use crate::{
     Caller, ServiceError,
@@ -17,7 +17,7 @@ use crate::{
 
 /// How much of a key must be read before a transaction runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum ReadRequirement {
     /// It overwrites or deletes the key.
     Nothing,
     /// It asks for presence, type or expiry.
@@ -32,20 +32,20 @@ pub struct Transaction {
     /// The session's caller.
     pub caller: Arc<Caller>,
     /// The keys that it locks, and that are read before it runs.
-    pub keys: Vec<(Key, Need)>,
-    /// An estimate of its work, in small operations. See [`View::is_heavy`].
+    pub keys: Vec<(Key, ReadRequirement)>,
+    /// An estimate of its work, in small operations. See [`TransactionView::is_heavy`].
     pub steps: usize,
-    /// It may take long, list keys, or use keys that it did not declare, so it runs on a thread. It must fail once [`View::time_limit`]
-    /// has passed.
+    /// It may take long, list keys, or use keys that it did not declare, so it runs on a thread. It
+    /// must fail once [`TransactionView::time_limit`] has passed.
     pub may_block: bool,
     /// How often it is retried after a conflict on one of the keys that it used.
     pub retries: u32,
 }
 
 /// A transaction's closure with the way back to its session.
-pub(super) trait Work: Send {
+pub(super) trait TransactionWork: Send {
     /// Runs the closure and keeps its result. `false`: its writes are to be undone.
-    fn run(&mut self, view: &mut View) -> bool;
+    fn run(&mut self, view: &mut TransactionView) -> bool;
     /// Responds to the session. The response includes the last result if that was committed.
     fn finish(self: Box<Self>, is_committed: Result<bool, ServiceError>);
 }
@@ -53,32 +53,32 @@ pub(super) trait Work: Send {
 pub(super) struct Job {
     pub(super) id: u64,
     pub(super) transaction: Transaction,
-    pub(super) work: Box<dyn Work>,
+    pub(super) work: Box<dyn TransactionWork>,
     /// When the job stops waiting for locks, threads and retries.
     pub(super) deadline: Instant,
     /// The keys that its latest attempt used.
-    pub(super) usage: Usage,
+    pub(super) usage: KeyUsage,
     pub(super) conflicts: u32,
     /// It ran out of time in a group, so it runs in a group of one from now on.
     is_slow: bool,
 }
 
 impl Job {
-    pub(super) fn new(id: u64, transaction: Transaction, work: Box<dyn Work>) -> Self {
+    pub(super) fn new(id: u64, transaction: Transaction, work: Box<dyn TransactionWork>) -> Self {
         let deadline = Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
         Self {
             id,
             transaction,
             work,
             deadline,
-            usage: Usage::default(),
+            usage: KeyUsage::default(),
             conflicts: 0,
             is_slow: false,
         }
     }
 }
 
-impl Locker for Job {
+impl LockRequest for Job {
     fn id(&self) -> u64 {
         self.id
     }
@@ -87,11 +87,11 @@ impl Locker for Job {
         self.transaction.keys.iter().map(|(key, _)| key)
     }
 
-    fn pace(&self) -> Pace {
+    fn speed(&self) -> JobSpeed {
         match (self.is_slow, self.transaction.may_block) {
-            (true, _) => Pace::Slow,
-            (false, true) => Pace::Unknown,
-            (false, false) => Pace::Fast,
+            (true, _) => JobSpeed::Slow,
+            (false, true) => JobSpeed::Unknown,
+            (false, false) => JobSpeed::Fast,
         }
     }
 }
@@ -112,19 +112,19 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Runs the jobs in order. A job that fails in the store or has waited too long gets its response immediately.
-    pub(super) fn run(mut view: View, all: Vec<Job>) -> Self {
+    pub(super) fn run(mut view: TransactionView, all: Vec<Job>) -> Self {
         // The group holds the locks of all its jobs, so one slow job would delay keys that it does not use.
         let group_deadline =
             (all.len() > 1).then(|| Instant::now() + Duration::from_millis(GROUP_TIME_MS_MAX));
         let (mut jobs, mut postponed) = (Vec::with_capacity(all.len()), Vec::new());
         for mut job in all {
             let time_limit = group_deadline.filter(|_| job.transaction.may_block);
-            let is_over = || time_limit.is_some_and(|limit| Instant::now() >= limit);
+            let is_timed_out = || time_limit.is_some_and(|limit| Instant::now() >= limit);
             if Instant::now() > job.deadline {
                 job.work.finish(Err(Reason::WriteQueueTimeout.into()));
                 continue;
             }
-            if is_over() && !(jobs.is_empty() && postponed.is_empty()) {
+            if is_timed_out() && !(jobs.is_empty() && postponed.is_empty()) {
                 postponed.push(job);
                 continue;
             }
@@ -135,7 +135,7 @@ impl Attempt {
             job.usage = std::mem::take(&mut view.usage);
             match view.failure.take() {
                 Some(error) => job.work.finish(Err(error)),
-                None if result.is_err() && is_over() => {
+                None if result.is_err() && is_timed_out() => {
                     postponed.push(Job { is_slow: true, ..job })
                 }
                 None => jobs.push(job),

@@ -14,16 +14,16 @@ use kvstore_types::Key;
 use crate::limits::GROUP_KEYS_MAX;
 
 /// What waits for keys.
-pub(super) trait Locker {
+pub(super) trait LockRequest {
     /// A number from [`KeyLocks::next_id`]. The queue is sorted by it.
     fn id(&self) -> u64;
     fn keys(&self) -> impl Iterator<Item = &Key>;
-    fn pace(&self) -> Pace;
+    fn speed(&self) -> JobSpeed;
 }
 
 /// How long a job is expected to run. This decides which jobs it can share a group with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Pace {
+pub(super) enum JobSpeed {
     /// It joins any other fast jobs.
     Fast,
     /// It may be slow, so it only joins jobs that have a key in common with it.
@@ -59,7 +59,7 @@ impl<J> Default for KeyLocks<J> {
     }
 }
 
-impl<J: Locker> KeyLocks<J> {
+impl<J: LockRequest> KeyLocks<J> {
     pub(super) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
@@ -97,7 +97,7 @@ impl<J: Locker> KeyLocks<J> {
     /// Removes a job from the queue, and returns the groups that can start without it. Returns `None` if the job is not waiting.
     pub(super) fn withdraw(&self, id: u64) -> Option<Vec<Vec<J>>> {
         let mut table = self.table();
-        let position = table.waiting.binary_search_by_key(&id, Locker::id).ok()?;
+        let position = table.waiting.binary_search_by_key(&id, LockRequest::id).ok()?;
         table.waiting.remove(position)?.keys().for_each(|key| table.stop_awaiting(key));
         Some(self.ready_groups(&mut table))
     }
@@ -134,7 +134,7 @@ impl<J: Locker> KeyLocks<J> {
     }
 }
 
-impl<J: Locker> LockTable<J> {
+impl<J: LockRequest> LockTable<J> {
     fn has(&self, key: &Key) -> bool {
         self.held.contains(key) || self.awaited.contains_key(key)
     }
@@ -153,18 +153,18 @@ impl<J: Locker> LockTable<J> {
 
     /// The waiting jobs whose keys are free, in their order. None passes an earlier one that shares a key with it.
     fn next_group(&mut self) -> Vec<J> {
-        let (mut group, mut size, mut pace) = (Vec::new(), 0, Pace::Fast);
+        let (mut group, mut size, mut speed) = (Vec::new(), 0, JobSpeed::Fast);
         let (mut group_keys, mut blocked) = (HashSet::new(), HashSet::new());
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
-            let is_compatible = match pace.max(job.pace()) {
-                Pace::Fast => true,
-                Pace::Unknown => job.keys().any(|key| group_keys.contains(key)),
-                Pace::Slow => false,
+            let is_compatible = match speed.max(job.speed()) {
+                JobSpeed::Fast => true,
+                JobSpeed::Unknown => job.keys().any(|key| group_keys.contains(key)),
+                JobSpeed::Slow => false,
             };
             let fits = group.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
             if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
-                (size, pace) = (size + keys, pace.max(job.pace()));
+                (size, speed) = (size + keys, speed.max(job.speed()));
                 group_keys.extend(job.keys().cloned());
                 group.push(job);
             } else {
@@ -172,7 +172,7 @@ impl<J: Locker> LockTable<J> {
                 self.waiting.push_back(job);
             }
         }
-        group.iter().flat_map(Locker::keys).for_each(|key| self.stop_awaiting(key));
+        group.iter().flat_map(LockRequest::keys).for_each(|key| self.stop_awaiting(key));
         self.held.extend(group_keys);
         group
     }
@@ -182,9 +182,9 @@ impl<J: Locker> LockTable<J> {
 mod tests {
     use super::*;
 
-    struct Job(u64, Vec<Key>, Pace);
+    struct Job(u64, Vec<Key>, JobSpeed);
 
-    impl Locker for Job {
+    impl LockRequest for Job {
         fn id(&self) -> u64 {
             self.0
         }
@@ -193,7 +193,7 @@ mod tests {
             self.1.iter()
         }
 
-        fn pace(&self) -> Pace {
+        fn speed(&self) -> JobSpeed {
             self.2
         }
     }
@@ -203,22 +203,23 @@ mod tests {
     }
 
     /// Locks in which `held` is locked and these jobs wait. The jobs are numbered from 0.
-    fn locks(held: &str, waiting: &[(&str, Pace)]) -> KeyLocks<Job> {
+    fn locks(held: &str, waiting: &[(&str, JobSpeed)]) -> KeyLocks<Job> {
         let locks = KeyLocks::default();
         assert!(locks.try_lock(&keys(held)));
-        for (names, pace) in waiting {
-            assert!(locks.lock(Job(locks.next_id(), keys(names), *pace)).is_none(), "{names}");
+        for (names, speed) in waiting {
+            assert!(locks.lock(Job(locks.next_id(), keys(names), *speed)).is_none(), "{names}");
         }
         locks
     }
 
     fn ids(groups: &[Vec<Job>]) -> Vec<Vec<u64>> {
-        groups.iter().map(|group| group.iter().map(Locker::id).collect()).collect()
+        groups.iter().map(|group| group.iter().map(LockRequest::id).collect()).collect()
     }
 
     #[test]
     fn jobs_that_share_a_key_keep_their_order_and_run_as_one_group() {
-        let locks = locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, Pace::Fast)));
+        let locks =
+            locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, JobSpeed::Fast)));
         assert_eq!(
             ids(&locks.unlock(&keys("a"))),
             [[0, 1]],
@@ -232,13 +233,13 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_may_be_slow_only_joins_jobs_that_share_a_key_with_it() {
+    fn possibly_slow_job_is_grouped_only_with_jobs_sharing_a_key() {
         let waiting = [
-            ("a", Pace::Unknown),
-            ("b", Pace::Fast),
-            ("a", Pace::Fast),
-            ("c", Pace::Slow),
-            ("c", Pace::Fast),
+            ("a", JobSpeed::Unknown),
+            ("b", JobSpeed::Fast),
+            ("a", JobSpeed::Fast),
+            ("c", JobSpeed::Slow),
+            ("c", JobSpeed::Fast),
         ];
         assert_eq!(
             ids(&locks("a b c", &waiting).unlock(&keys("a b c"))),
@@ -248,15 +249,15 @@ mod tests {
 
     #[test]
     fn withdrawing_a_job_starts_the_jobs_that_waited_only_for_it() {
-        let locks = locks("a", &[("a b", Pace::Fast), ("b", Pace::Fast)]);
+        let locks = locks("a", &[("a b", JobSpeed::Fast), ("b", JobSpeed::Fast)]);
         assert!(!locks.try_lock(&keys("b")), "a job is waiting for b");
         assert_eq!(ids(&locks.withdraw(0).unwrap()), [[1]]);
         assert!(locks.withdraw(1).is_none(), "the job is running");
     }
 
     #[test]
-    fn a_requeued_job_runs_before_later_ones() {
-        let locks = locks("a", &[("a", Pace::Slow), ("a", Pace::Slow)]);
+    fn requeued_job_runs_before_later_jobs() {
+        let locks = locks("a", &[("a", JobSpeed::Slow), ("a", JobSpeed::Slow)]);
         assert!(locks.requeue(locks.unlock(&keys("a")).remove(0)).is_empty());
         assert_eq!(ids(&locks.unlock(&keys("a"))), [[0]]);
     }

@@ -1,5 +1,6 @@
-//! Transactions by optimistic concurrency control: a closure runs on a `View` of the entries, and its writes are committed as one batch in
-//! which each key that it read carries its revision, or its absence, as a condition. That is serializable on every backend, and needs
+//! Transactions by optimistic concurrency control: a closure runs on a `TransactionView` of the
+//! entries, and its writes are committed as one batch in which each key that it read carries its
+//! revision, or its absence, as a condition. That is serializable on every backend, and needs
 //! nothing of evaluation, log or Raft. It knows no protocol.
 
 mod group;
@@ -11,7 +12,7 @@ mod view;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use kvstore_storage::{Held, Reason};
+use kvstore_storage::{Reason, Reserved};
 use kvstore_types::{
     Consistency, Item, Key, Mutation, Patch, Projection, Value, WriteBatch,
     limits::{BATCH_ITEMS_MAX, READ_KEYS_MAX},
@@ -22,17 +23,17 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use self::job::{Job, Work};
+use self::job::{Job, TransactionWork};
 pub use self::{
-    group::Transactions,
-    job::{Need, Transaction},
-    slot::Content,
+    group::TransactionManager,
+    job::{ReadRequirement, Transaction},
+    slot::TransactionValue,
     threads::ReadPool,
-    view::{View, ViewError},
+    view::{TransactionView, ViewError},
 };
 use crate::{
-    BatchAnswer, Caller, Channel, Right, ServiceError, Session, limits::TRANSACTION_WAIT_MS_MAX,
-    messages,
+    BatchOutcome, Caller, Channel, Permission, ServiceError, Session,
+    limits::TRANSACTION_WAIT_MS_MAX, messages,
 };
 
 /// How often an overdue transaction checks whether it has returned to the lock queue, where it can be withdrawn.
@@ -46,9 +47,9 @@ impl Session<'_> {
     /// It has too many keys, waited too long, or the store failed.
     pub async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
-        transactions: &Transactions,
+        transactions: &TransactionManager,
         transaction: Transaction,
-        closure: impl FnMut(&mut View) -> Result<T, E> + Send + 'static,
+        closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
     ) -> Result<Option<Result<T, E>>, ViewError> {
         debug_assert!(
             std::ptr::eq(self.caller, &*transaction.caller),
@@ -63,13 +64,13 @@ impl Session<'_> {
         let mut transaction = transaction;
         // A caller must not lock, or have read, the keys of others.
         transaction.keys.retain(|(key, _)| {
-            self.caller.may_read(key) || self.caller.check_key(Right::Write, key).is_ok()
+            self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
         let (reply, mut response) = oneshot::channel();
         let job = Job::new(
             transactions.locks.next_id(),
             transaction,
-            Box::new(Closure { closure, result: None, reply }),
+            Box::new(ClosureWork { closure, result: None, reply }),
         );
         let (id, mut deadline) = (job.id, job.deadline);
         transactions.start(transactions.locks.lock(job).map(|job| vec![job]));
@@ -95,10 +96,10 @@ impl Session<'_> {
     /// No thread became free in time.
     pub async fn read_on_thread<T: Send + 'static>(
         &self,
-        transactions: &Transactions,
+        transactions: &TransactionManager,
         pool: ReadPool,
-        mut view: View,
-        read: impl FnOnce(View) -> T + Send + 'static,
+        mut view: TransactionView,
+        read: impl FnOnce(TransactionView) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let pool = match pool {
             ReadPool::Heavy => &transactions.threads.heavy_reads,
@@ -115,15 +116,15 @@ impl Session<'_> {
     ///
     /// # Errors
     /// A permission is missing, or the store failed.
-    pub async fn patch_key(&self, key: Key, patch: Patch) -> Result<BatchAnswer, ServiceError> {
+    pub async fn patch_key(&self, key: Key, patch: Patch) -> Result<BatchOutcome, ServiceError> {
         let mutation = Mutation::Put { value: Value::default(), ttl: messages::ttl() };
         let marker = messages::silence_marker_for(&key)
-            .filter(|_| self.keeps_changes())
+            .filter(|_| self.has_change_feed())
             .map(|key| Item { key, mutation, condition: None });
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;
         let batch = WriteBatch::last_of_each([item].into_iter().chain(marker).collect());
-        self.write_checked(batch.map_err(|_| ServiceError::broken_outcome())?).await
+        self.write_checked(batch.map_err(|_| ServiceError::unexpected_outcome())?).await
     }
 
     /// Commits puts that depend on nothing as one batch, in which the last value of each key counts. `false`, and nothing is done, where
@@ -134,14 +135,14 @@ impl Session<'_> {
     /// The store failed.
     pub async fn put_all(
         &self,
-        transactions: &Transactions,
+        transactions: &TransactionManager,
         items: Vec<Item>,
     ) -> Result<bool, ServiceError> {
         let is_permitted = |item: &Item| {
             matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value(value.len(), None).is_ok())
                 && item.condition.is_none()
-                && Channel::of_key(&item.key).is_none()
-                && self.caller.check_key(Right::Write, &item.key).is_ok()
+                && Channel::from_key(&item.key).is_none()
+                && self.caller.check_key(Permission::Write, &item.key).is_ok()
         };
         if !items.iter().all(is_permitted)
             || transactions.locks.has_any(items.iter().map(|item| &item.key))
@@ -159,19 +160,20 @@ impl Session<'_> {
     pub async fn snapshot(
         &self,
         caller: &Arc<Caller>,
-        keys: Vec<(Key, Need)>,
+        keys: Vec<(Key, ReadRequirement)>,
         consistency: Consistency,
-    ) -> Result<View, ServiceError> {
+    ) -> Result<TransactionView, ServiceError> {
         debug_assert!(std::ptr::eq(self.caller, &**caller), "the view is the session's");
         if keys.len() < 2 {
             return self.view_key_by_key(caller, keys, consistency).await;
         }
         let (keys, _) = self.readable(keys);
-        let mut view = View::new(self, Arc::clone(caller));
+        let mut view = TransactionView::new(self, Arc::clone(caller));
         for keys in keys.chunks(READ_KEYS_MAX) {
-            let Held { value: entries, share } = self.store.read_many(keys, consistency).await?;
+            let Reserved { value: entries, reservation } =
+                self.store.read_many(keys, consistency).await?;
             keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
-            view.shares.push(share);
+            view.reservations.push(reservation);
         }
         Ok(view)
     }
@@ -183,11 +185,11 @@ impl Session<'_> {
     pub async fn view_key_by_key(
         &self,
         caller: &Arc<Caller>,
-        keys: Vec<(Key, Need)>,
+        keys: Vec<(Key, ReadRequirement)>,
         consistency: Consistency,
-    ) -> Result<View, ServiceError> {
+    ) -> Result<TransactionView, ServiceError> {
         let ((keys, projection), mut view) =
-            (self.readable(keys), View::new(self, Arc::clone(caller)));
+            (self.readable(keys), TransactionView::new(self, Arc::clone(caller)));
         for key in &keys {
             match self.store.read(key, projection, consistency).await {
                 Ok(entry) => view.insert(key, entry),
@@ -201,8 +203,8 @@ impl Session<'_> {
     }
 
     /// Each key once that the caller may read, and what is needed of them.
-    fn readable(&self, keys: Vec<(Key, Need)>) -> (Vec<Key>, Projection) {
-        let projection = if keys.iter().any(|(_, need)| *need == Need::Value) {
+    fn readable(&self, keys: Vec<(Key, ReadRequirement)>) -> (Vec<Key>, Projection) {
+        let projection = if keys.iter().any(|(_, need)| *need == ReadRequirement::Value) {
             Projection::Full
         } else {
             Projection::Header
@@ -215,16 +217,16 @@ impl Session<'_> {
     }
 }
 
-struct Closure<F, T> {
+struct ClosureWork<F, T> {
     closure: F,
     result: Option<T>,
     reply: oneshot::Sender<Result<Option<T>, ServiceError>>,
 }
 
-impl<T: Send, E: Send, F: FnMut(&mut View) -> Result<T, E> + Send> Work
-    for Closure<F, Result<T, E>>
+impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> TransactionWork
+    for ClosureWork<F, Result<T, E>>
 {
-    fn run(&mut self, view: &mut View) -> bool {
+    fn run(&mut self, view: &mut TransactionView) -> bool {
         // The result of an earlier try may hold memory.
         self.result = None;
         self.result.insert((self.closure)(view)).is_ok()

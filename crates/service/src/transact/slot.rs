@@ -5,7 +5,7 @@ use kvstore_types::{Condition, Entry, Item, Key, MediaType, Mutation, Ttl, Value
 
 /// A value with its expiry, as a transaction sees it.
 #[derive(Debug, Clone, Default)]
-pub struct Content {
+pub struct TransactionValue {
     /// The value.
     pub bytes: Bytes,
     /// Its type. Bytes that are called JSON and are none are stored without one.
@@ -14,8 +14,8 @@ pub struct Content {
     pub ttl: Option<Ttl>,
 }
 
-impl Content {
-    pub(super) fn of(entry: &Entry) -> Self {
+impl TransactionValue {
+    pub(super) fn from_entry(entry: &Entry) -> Self {
         Self {
             bytes: entry.value.clone().unwrap_or_default(),
             media_type: entry.media_type.clone(),
@@ -26,28 +26,28 @@ impl Content {
 
 /// The part of the stored entry that a result depends on. It becomes a condition of the commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Dependence {
+pub(super) enum ReadDependency {
     Nothing,
     Presence,
     Revision,
 }
 
 /// A pending write: the new content, or `None` for a delete.
-pub(super) type Change = Option<Content>;
+pub(super) type PendingWrite = Option<TransactionValue>;
 
-pub(super) struct Slot {
+pub(super) struct KeySlot {
     pub(super) key: Key,
     /// The stored entry, once it has been read.
     pub(super) stored: Option<Option<Entry>>,
-    pub(super) dependence: Dependence,
-    pub(super) change: Option<Change>,
+    pub(super) dependency: ReadDependency,
+    pub(super) change: Option<PendingWrite>,
     /// The number of the last job that used the key.
     pub(super) last_job: usize,
 }
 
-impl Slot {
+impl KeySlot {
     pub(super) const fn new(key: Key, stored: Option<Option<Entry>>) -> Self {
-        Self { key, stored, dependence: Dependence::Nothing, change: None, last_job: 0 }
+        Self { key, stored, dependency: ReadDependency::Nothing, change: None, last_job: 0 }
     }
 
     pub(super) fn entry(&self) -> Option<&Entry> {
@@ -56,22 +56,22 @@ impl Slot {
 
     pub(super) fn into_item(self) -> Option<Item> {
         let header = self.stored.flatten().map(|entry| entry.header);
-        let condition = match (self.dependence, header) {
-            (Dependence::Nothing, _) => None,
+        let condition = match (self.dependency, header) {
+            (ReadDependency::Nothing, _) => None,
             (_, None) => Some(Condition::Absent),
-            (Dependence::Presence, Some(_)) => Some(Condition::Present),
-            (Dependence::Revision, Some(header)) => Some(Condition::Revision(header.revision)),
+            (ReadDependency::Presence, Some(_)) => Some(Condition::Present),
+            (ReadDependency::Revision, Some(header)) => Some(Condition::Revision(header.revision)),
         };
         let mutation = match self.change {
             None => condition.map(|_| Mutation::Check)?,
             Some(None) => Mutation::Delete,
-            Some(Some(Content { bytes, media_type, ttl })) => {
+            Some(Some(TransactionValue { bytes, media_type, ttl })) => {
                 let value = Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into());
-                let kept = header
-                    .filter(|_| self.dependence == Dependence::Revision)
+                let current_expiry = header
+                    .filter(|_| self.dependency == ReadDependency::Revision)
                     .and_then(|header| header.expires_at);
                 // An update needs no deadline, which a leader of an earlier version does not read.
-                if ttl.is_some() && ttl == kept.map(Ttl::until) {
+                if ttl.is_some() && ttl == current_expiry.map(Ttl::until) {
                     Mutation::Update { value }
                 } else {
                     Mutation::Put { value, ttl }

@@ -24,19 +24,21 @@ pub enum ReadPool {
     Listing,
 }
 
-pub(super) struct Threads {
+pub(super) struct ThreadPools {
     /// Transactions that may block, such as scripts.
-    pub(super) blocking: Pool,
+    pub(super) blocking: ThreadPool,
     /// Other transactions on large values.
-    pub(super) heavy_writes: Pool,
-    pub(super) heavy_reads: Pool,
-    pub(super) listings: Pool,
+    pub(super) heavy_writes: ThreadPool,
+    pub(super) heavy_reads: ThreadPool,
+    pub(super) listings: ThreadPool,
 }
 
-impl Default for Threads {
+impl Default for ThreadPools {
     fn default() -> Self {
-        let pool =
-            |threads, on_timeout| Pool { permits: Arc::new(Semaphore::new(threads)), on_timeout };
+        let pool = |threads, on_timeout| ThreadPool {
+            permits: Arc::new(Semaphore::new(threads)),
+            on_timeout,
+        };
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self {
             blocking: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
@@ -48,22 +50,22 @@ impl Default for Threads {
     }
 }
 
-pub(super) struct Pool {
+pub(super) struct ThreadPool {
     permits: Arc<Semaphore>,
     on_timeout: Reason,
 }
 
-impl Pool {
+impl ThreadPool {
     /// Waits until the deadline for a free thread.
-    pub(super) async fn acquire(&self, deadline: Instant) -> Result<Thread, ServiceError> {
+    pub(super) async fn acquire(&self, deadline: Instant) -> Result<ThreadPermit, ServiceError> {
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
-        Ok(Thread(permit.ok().and_then(Result::ok).ok_or(self.on_timeout)?))
+        Ok(ThreadPermit(permit.ok().and_then(Result::ok).ok_or(self.on_timeout)?))
     }
 }
 
-pub(super) struct Thread(OwnedSemaphorePermit);
+pub(super) struct ThreadPermit(OwnedSemaphorePermit);
 
-impl Thread {
+impl ThreadPermit {
     /// The thread counts against its pool until the work ends, even if this future is dropped earlier.
     pub(super) async fn run<T: Send + 'static>(
         self,

@@ -1,10 +1,11 @@
-//! `View`: a transaction's read set and write set, in memory. It checks the caller's rights at each access, and turns into the batch that
-//! commits it. It knows no protocol, and not which other transactions there are.
+//! `TransactionView`: a transaction's read set and write set, in memory. It checks the caller's
+//! rights at each access, and turns into the batch that commits it. It knows no protocol, and not
+//! which other transactions there are.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use kvstore_storage::{Budget, Held, Reason, Reservation, Store, StoreError};
+use kvstore_storage::{Budget, Reason, Reservation, Reserved, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp,
     Ttl, WriteBatch,
@@ -12,9 +13,9 @@ use kvstore_types::{
 };
 use tokio::runtime::Handle;
 
-use super::slot::{Change, Content, Dependence, Slot};
+use super::slot::{KeySlot, PendingWrite, ReadDependency, TransactionValue};
 use crate::{
-    Caller, Channel, Right, Service, ServiceError,
+    Caller, Channel, Permission, Service, ServiceError,
     limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
     messages,
     read_range::read_page,
@@ -36,14 +37,14 @@ pub enum ViewError {
 
 /// The keys that one job has used, not counting messages.
 #[derive(Default)]
-pub(super) struct Usage {
+pub(super) struct KeyUsage {
     pub(super) keys: Vec<Key>,
     /// A job that only overwrites keys cannot conflict.
     pub(super) has_read: bool,
 }
 
 /// The entries that a transaction works on.
-pub struct View {
+pub struct TransactionView {
     store: Arc<dyn Store>,
     budget: Budget,
     value_bytes_max: usize,
@@ -64,17 +65,17 @@ pub struct View {
     pub(super) snapshot_keys: usize,
     /// The number of the running job, the keys that it has used, and the time that its group allows it.
     job: usize,
-    pub(super) usage: Usage,
+    pub(super) usage: KeyUsage,
     time_limit: Option<Instant>,
-    pub(super) shares: Vec<Reservation>,
+    pub(super) reservations: Vec<Reservation>,
     /// In the order of their first use, which is that of the batch and of the change feed.
-    slots: Vec<Slot>,
-    places: HashMap<Key, usize>,
+    slots: Vec<KeySlot>,
+    slot_indexes: HashMap<Key, usize>,
     /// The undo log: for each open savepoint, the changes that slots had before it.
-    savepoints: Vec<HashMap<usize, Option<Change>>>,
+    savepoints: Vec<HashMap<usize, Option<PendingWrite>>>,
 }
 
-impl View {
+impl TransactionView {
     pub(super) fn new(service: &Service, caller: Arc<Caller>) -> Self {
         Self {
             store: Arc::clone(&service.store),
@@ -87,17 +88,17 @@ impl View {
                 .max(service.limits().value_bytes_max),
             is_full: false,
             caller,
-            now: service.store_time(),
+            now: service.store_clock(),
             runtime: None,
             failure: None,
             torn: Vec::new(),
             snapshot_keys: 0,
             job: 0,
-            usage: Usage::default(),
+            usage: KeyUsage::default(),
             time_limit: None,
-            shares: Vec::new(),
+            reservations: Vec::new(),
             slots: Vec::new(),
-            places: HashMap::new(),
+            slot_indexes: HashMap::new(),
             savepoints: Vec::new(),
         }
     }
@@ -133,9 +134,13 @@ impl View {
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn get(&mut self, key: &Key, projection: Projection) -> Result<Option<Content>, ViewError> {
-        self.caller.check_key(Right::Read, key)?;
-        self.content(key, projection, Dependence::Revision)
+    pub fn get(
+        &mut self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<TransactionValue>, ViewError> {
+        self.caller.check_key(Permission::Read, key)?;
+        self.content(key, projection, ReadDependency::Revision)
     }
 
     /// The length of a key's value, without reading the value.
@@ -156,9 +161,9 @@ impl View {
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn contains(&mut self, key: &Key, right: Right) -> Result<bool, ViewError> {
-        self.caller.check_key(right, key)?;
-        Ok(self.content(key, Projection::Header, Dependence::Presence)?.is_some())
+    pub fn contains(&mut self, key: &Key, permission: Permission) -> Result<bool, ViewError> {
+        self.caller.check_key(permission, key)?;
+        Ok(self.content(key, Projection::Header, ReadDependency::Presence)?.is_some())
     }
 
     /// The time to live of a key that is to be written; `None` where the key is absent.
@@ -166,8 +171,10 @@ impl View {
     /// # Errors
     /// See [`ViewError`].
     pub fn ttl_before_write(&mut self, key: &Key) -> Result<Option<Option<Ttl>>, ViewError> {
-        self.caller.check_key(Right::Write, key)?;
-        Ok(self.content(key, Projection::Header, Dependence::Revision)?.map(|content| content.ttl))
+        self.caller.check_key(Permission::Write, key)?;
+        Ok(self
+            .content(key, Projection::Header, ReadDependency::Revision)?
+            .map(|content| content.ttl))
     }
 
     /// Whether a key still has this revision, or is still absent.
@@ -188,10 +195,10 @@ impl View {
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn put(&mut self, key: &Key, content: Content) -> Result<(), ViewError> {
-        self.caller.check_key(Right::Write, key)?;
+    pub fn put(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
+        self.caller.check_key(Permission::Write, key)?;
         let bytes = self.admit(content.bytes)?;
-        self.store_key(key, Content { bytes, ..content })
+        self.store_key(key, TransactionValue { bytes, ..content })
     }
 
     /// Publishes a message when the transaction commits.
@@ -199,12 +206,15 @@ impl View {
     /// # Errors
     /// See [`ViewError`].
     pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
-        self.caller.check_key(Right::Write, channel.permission_key())?;
+        self.caller.check_key(Permission::Write, channel.permission_key())?;
         let key =
             channel.message_key(self.slots.len()).filter(|_| self.slots.len() < BATCH_ITEMS_MAX);
         self.is_full |= key.is_none();
-        let content =
-            Content { bytes: self.admit(payload)?, media_type: None, ttl: messages::ttl() };
+        let content = TransactionValue {
+            bytes: self.admit(payload)?,
+            media_type: None,
+            ttl: messages::ttl(),
+        };
         self.change(&key.ok_or(ViewError::TooManyKeys)?, Some(content))
     }
 
@@ -213,9 +223,9 @@ impl View {
     /// # Errors
     /// See [`ViewError`].
     pub fn set_ttl(&mut self, key: &Key, ttl: Option<Ttl>) -> Result<(), ViewError> {
-        self.caller.check_key(Right::Write, key)?;
-        match self.content(key, Projection::Full, Dependence::Revision)? {
-            Some(content) => self.store_key(key, Content { ttl, ..content }),
+        self.caller.check_key(Permission::Write, key)?;
+        match self.content(key, Projection::Full, ReadDependency::Revision)? {
+            Some(content) => self.store_key(key, TransactionValue { ttl, ..content }),
             None => Ok(()),
         }
     }
@@ -225,7 +235,7 @@ impl View {
     /// # Errors
     /// See [`ViewError`].
     pub fn delete(&mut self, key: &Key) -> Result<(), ViewError> {
-        self.caller.check_key(Right::Write, key)?;
+        self.caller.check_key(Permission::Write, key)?;
         self.change(key, None)
     }
 
@@ -256,9 +266,9 @@ impl View {
     ) -> Result<T, E> {
         self.savepoints.push(HashMap::new());
         let result = step(self);
-        for (place, before) in self.savepoints.pop().unwrap_or_default() {
-            match (&result, self.savepoints.last_mut(), self.slots.get_mut(place)) {
-                (Ok(_), Some(outer), _) => drop(outer.entry(place).or_insert(before)),
+        for (index, before) in self.savepoints.pop().unwrap_or_default() {
+            match (&result, self.savepoints.last_mut(), self.slots.get_mut(index)) {
+                (Ok(_), Some(outer), _) => drop(outer.entry(index).or_insert(before)),
                 (Err(_), _, Some(slot)) => {
                     self.written_bytes = self.written_bytes - bytes_of(slot.change.as_ref())
                         + bytes_of(before.as_ref());
@@ -278,22 +288,22 @@ impl View {
     pub fn list(
         &mut self,
         query: &RangeQuery,
-        mut show: impl FnMut(&Key, &Content),
+        mut visit: impl FnMut(&Key, &TransactionValue),
     ) -> Result<Option<Key>, ViewError> {
-        self.caller.check_range(Right::Read, &query.range)?;
+        self.caller.check_range(Permission::Read, &query.range)?;
         let store = Arc::clone(&self.store);
-        let Held { value: Page { entries, next, .. }, share: _share } =
+        let Reserved { value: Page { entries, next, .. }, reservation: _reservation } =
             self.wait(read_page(&*store, query, Consistency::Linearizable))?;
         let is_changed = |key| {
-            self.places
+            self.slot_indexes
                 .get(key)
-                .and_then(|place| self.slots.get(*place))
+                .and_then(|index| self.slots.get(*index))
                 .is_some_and(|slot| slot.change.is_some())
         };
         entries
             .iter()
             .filter(|entry| !is_changed(&entry.key))
-            .for_each(|entry| show(&entry.key, &Content::of(entry)));
+            .for_each(|entry| visit(&entry.key, &TransactionValue::from_entry(entry)));
         let is_on_page = |key: &Key| {
             query.range.contains(key)
                 && !messages::is_reserved(key.as_str())
@@ -301,7 +311,7 @@ impl View {
                 && next.as_ref().is_none_or(|last| key <= last)
         };
         for slot in self.slots.iter().filter(|slot| is_on_page(&slot.key)) {
-            slot.change.iter().flatten().for_each(|content| show(&slot.key, content));
+            slot.change.iter().flatten().for_each(|content| visit(&slot.key, content));
         }
         Ok(next)
     }
@@ -309,8 +319,8 @@ impl View {
     /// Notes what the store has under a key.
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         self.now = entry.iter().fold(self.now, |now, entry| now.max(entry.header.updated_at));
-        self.places.insert(key.clone(), self.slots.len());
-        self.slots.push(Slot::new(key.clone(), Some(entry)));
+        self.slot_indexes.insert(key.clone(), self.slots.len());
+        self.slots.push(KeySlot::new(key.clone(), Some(entry)));
     }
 
     pub(super) fn begin_job(&mut self, caller: Arc<Caller>, time_limit: Option<Instant>) {
@@ -321,7 +331,7 @@ impl View {
     pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
         let fails = |item: &&Item| {
             let entry =
-                self.places.get(&item.key).and_then(|index| self.slots.get(*index)?.entry());
+                self.slot_indexes.get(&item.key).and_then(|index| self.slots.get(*index)?.entry());
             item.condition
                 .is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
         };
@@ -332,7 +342,7 @@ impl View {
     /// validate, because reads of a single key or from a single snapshot are already linearizable.
     pub(super) fn into_batch(self) -> Option<WriteBatch> {
         let is_snapshot = self.slots.len() == self.snapshot_keys;
-        let items: Vec<Item> = self.slots.into_iter().filter_map(Slot::into_item).collect();
+        let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
         let needs_nothing = (is_snapshot || items.len() == 1)
             && items.iter().all(|item| item.mutation == Mutation::Check);
         if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
@@ -343,27 +353,30 @@ impl View {
         self.slots.iter().filter_map(|slot| slot.entry()?.value.as_ref()).map(Bytes::len).sum()
     }
 
-    fn slot(&mut self, key: &Key) -> Result<(usize, &mut Slot), ViewError> {
-        let place = self.places.get(key).copied().unwrap_or(self.slots.len());
-        if place == self.slots.len() && place < BATCH_ITEMS_MAX {
-            self.places.insert(key.clone(), place);
-            self.slots.push(Slot::new(key.clone(), None));
+    fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
+        let index = self.slot_indexes.get(key).copied().unwrap_or(self.slots.len());
+        if index == self.slots.len() && index < BATCH_ITEMS_MAX {
+            self.slot_indexes.insert(key.clone(), index);
+            self.slots.push(KeySlot::new(key.clone(), None));
         }
-        self.is_full |= place == self.slots.len();
-        let slot = self.slots.get_mut(place).ok_or(ViewError::TooManyKeys)?;
+        self.is_full |= index == self.slots.len();
+        let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
         if std::mem::replace(&mut slot.last_job, self.job) != self.job
             && !messages::is_reserved(key.as_str())
         {
             self.usage.keys.push(key.clone());
         }
-        Ok((place, slot))
+        Ok((index, slot))
     }
 
     /// Writes an ordinary key, and makes sure that the write publishes no message.
-    fn store_key(&mut self, key: &Key, content: Content) -> Result<(), ViewError> {
+    fn store_key(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
         let has_feed = || !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)));
         if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
-            self.change(&marker, Some(Content { ttl: messages::ttl(), ..Content::default() }))?;
+            self.change(
+                &marker,
+                Some(TransactionValue { ttl: messages::ttl(), ..TransactionValue::default() }),
+            )?;
         }
         self.change(key, Some(content))
     }
@@ -374,12 +387,12 @@ impl View {
         if bytes > limit {
             return Err(ServiceError::ValueTooLarge { bytes, limit, item: None });
         }
-        Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.hold(value) } else { value })
+        Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.attach(value) } else { value })
     }
 
-    fn change(&mut self, key: &Key, change: Change) -> Result<(), ViewError> {
+    fn change(&mut self, key: &Key, change: PendingWrite) -> Result<(), ViewError> {
         let (written_bytes, limit) = (self.written_bytes, self.written_bytes_max);
-        let (place, slot) = self.slot(key)?;
+        let (index, slot) = self.slot(key)?;
         let written_bytes =
             written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
         if written_bytes > limit {
@@ -389,7 +402,7 @@ impl View {
         let before = slot.change.replace(change);
         self.written_bytes = written_bytes;
         if let Some(savepoint) = self.savepoints.last_mut() {
-            savepoint.entry(place).or_insert(before);
+            savepoint.entry(index).or_insert(before);
         }
         Ok(())
     }
@@ -398,8 +411,8 @@ impl View {
         &mut self,
         key: &Key,
         projection: Projection,
-        dependence: Dependence,
-    ) -> Result<Option<Content>, ViewError> {
+        dependency: ReadDependency,
+    ) -> Result<Option<TransactionValue>, ViewError> {
         self.usage.has_read = true;
         let (_, slot) = self.slot(key)?;
         if let Some(change) = &slot.change {
@@ -417,8 +430,8 @@ impl View {
             self.slot(key)?.1.stored = Some(entry);
         }
         let (_, slot) = self.slot(key)?;
-        slot.dependence = slot.dependence.max(dependence);
-        Ok(slot.entry().map(Content::of))
+        slot.dependency = slot.dependency.max(dependency);
+        Ok(slot.entry().map(TransactionValue::from_entry))
     }
 
     fn wait<T>(
@@ -435,6 +448,6 @@ impl View {
     }
 }
 
-fn bytes_of(change: Option<&Change>) -> usize {
+fn bytes_of(change: Option<&PendingWrite>) -> usize {
     change.and_then(Option::as_ref).map_or(0, |content| content.bytes.len())
 }

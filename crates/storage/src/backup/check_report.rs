@@ -5,10 +5,10 @@ use crate::position::Position;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// Where: a part of the store, or a file.
-    pub place: String,
+    pub location: String,
     /// Which record, as it is stored. It may hold any bytes.
     pub key: Option<Vec<u8>>,
-    pub what: String,
+    pub description: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,7 +34,7 @@ pub trait CheckObserver {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Checked {
+pub struct CheckSummary {
     pub findings: u64,
     pub items: u64,
     /// Bytes of their keys and values.

@@ -15,7 +15,7 @@ use crate::{error::StoreError, position::Position, private_dir::create_private_d
 
 #[derive(Debug)]
 pub struct Checkpoint {
-    dir: Removed,
+    dir: RemoveDirOnDrop,
     identity: String,
     position: Position,
     files: Vec<BackupFile>,
@@ -26,17 +26,17 @@ impl Checkpoint {
     ///
     /// # Errors
     /// Those of `write`, or [`StoreError::Checkpoint`].
-    pub fn make(
-        folder: &Path,
+    pub fn create(
+        parent: &Path,
         identity: String,
         write: impl FnOnce(&Path) -> Result<Position, StoreError>,
     ) -> Result<Self, StoreError> {
         let failed = |error: &dyn std::fmt::Display| StoreError::Checkpoint(error.to_string());
-        create_private_dir(folder).map_err(|error| failed(&error))?;
+        create_private_dir(parent).map_err(|error| failed(&error))?;
         let name = getrandom::u64().map_err(|error| failed(&error))?;
-        let dir = Removed(folder.join(format!("{name:016x}")));
+        let dir = RemoveDirOnDrop(parent.join(format!("{name:016x}")));
         let position = write(&dir.0)?;
-        let files = list(&dir.0).map_err(|error| failed(&error))?;
+        let files = list_files(&dir.0).map_err(|error| failed(&error))?;
         Ok(Self { dir, identity, position, files })
     }
 
@@ -70,7 +70,7 @@ impl Checkpoint {
     }
 }
 
-fn list(dir: &Path) -> io::Result<Vec<BackupFile>> {
+fn list_files(dir: &Path) -> io::Result<Vec<BackupFile>> {
     let mut files = Vec::new();
     for file in fs::read_dir(dir)? {
         let file = file?;
@@ -86,9 +86,9 @@ fn list(dir: &Path) -> io::Result<Vec<BackupFile>> {
 
 /// A directory that goes with its handle, and with it what an engine that failed left beside it.
 #[derive(Debug)]
-struct Removed(PathBuf);
+struct RemoveDirOnDrop(PathBuf);
 
-impl Drop for Removed {
+impl Drop for RemoveDirOnDrop {
     fn drop(&mut self) {
         for dir in [self.0.clone(), self.0.with_extension("tmp")] {
             match fs::remove_dir_all(&dir) {

@@ -16,7 +16,7 @@ use kvstore_types::{
 
 use crate::{
     error::OpenError,
-    permissions::{self, Purpose},
+    permissions::{self, AccessPurpose},
 };
 
 /// A backup can't be used, or not be restored.
@@ -27,32 +27,32 @@ pub enum BackupError {
     Format { path: PathBuf, reason: BackupFormatError },
     /// Files are missing or not as they were written.
     #[error("the backup is damaged: {0}; use another one")]
-    Damaged(String),
+    Corrupt(String),
     #[error("{path} can't be read: {source}")]
     Read { path: PathBuf, source: io::Error },
     #[error("{path} can't be written: {source}; what was written so far has been removed")]
     Write { path: PathBuf, source: io::Error },
     #[error("{path} can't keep backups: {reason}")]
-    Folder { path: PathBuf, reason: String },
+    UnusableDirectory { path: PathBuf, reason: String },
     /// The database or the data directory can't be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
 }
 
 /// Files up to this size are read to their end before anything is begun.
-const SMALL_BYTES: u64 = 1 << 20;
+const SMALL_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub struct BackupDir {
     root: PathBuf,
     manifest: Manifest,
-    sums: Sums,
+    checksums: Sums,
 }
 
 impl BackupDir {
     /// Whether the directory looks like a backup, whole or not.
     #[must_use]
-    pub fn is_one(root: &Path) -> bool {
+    pub fn is_backup(root: &Path) -> bool {
         root.join(MANIFEST).exists()
     }
 
@@ -61,7 +61,7 @@ impl BackupDir {
     /// # Errors
     /// It is not a backup, of a newer format, not whole, or can't be read.
     pub fn open(root: &Path) -> Result<Self, BackupError> {
-        let backup = Self::open_lists(root)?;
+        let backup = Self::open_metadata(root)?;
         backup.check_files()?;
         Ok(backup)
     }
@@ -70,28 +70,28 @@ impl BackupDir {
     ///
     /// # Errors
     /// It is not a backup, of a newer format, not whole, or can't be read.
-    pub fn open_lists(root: &Path) -> Result<Self, BackupError> {
-        permissions::check(root, [MANIFEST, SUMS, FOLDER], Purpose::Read)?;
+    pub fn open_metadata(root: &Path) -> Result<Self, BackupError> {
+        permissions::check(root, [MANIFEST, SUMS, FOLDER], AccessPurpose::Read)?;
         let format = |reason| match reason {
-            BackupFormatError::Damaged(reason) => BackupError::Damaged(reason),
+            BackupFormatError::Damaged(reason) => BackupError::Corrupt(reason),
             reason => BackupError::Format { path: root.to_owned(), reason },
         };
-        let text = read_list(&root.join(MANIFEST))?.ok_or_else(|| {
+        let text = read_metadata_file(&root.join(MANIFEST))?.ok_or_else(|| {
             format(BackupFormatError::NotABackup(format!("there is no {MANIFEST} in it")))
         })?;
         let manifest = Manifest::parse(&text).map_err(format)?;
-        let sums = read_list(&root.join(SUMS))?.ok_or_else(|| {
-            BackupError::Damaged(format!(
+        let checksums = read_metadata_file(&root.join(SUMS))?.ok_or_else(|| {
+            BackupError::Corrupt(format!(
                 "{SUMS} is missing, so the backup was cut short or taken apart"
             ))
         })?;
-        let sums = Sums::parse(&sums).map_err(format)?;
-        let backup = Self { root: root.to_owned(), manifest, sums };
-        let mut summing = Summing::default();
-        summing.update(&text);
-        backup.compare(MANIFEST, summing.finish()).map_err(|error| match error {
-            BackupError::Damaged(reason) => {
-                BackupError::Damaged(format!("{reason}: it was changed, or is another backup's"))
+        let checksums = Sums::parse(&checksums).map_err(format)?;
+        let backup = Self { root: root.to_owned(), manifest, checksums };
+        let mut hasher = Summing::default();
+        hasher.update(&text);
+        backup.verify_checksum(MANIFEST, hasher.finish()).map_err(|error| match error {
+            BackupError::Corrupt(reason) => {
+                BackupError::Corrupt(format!("{reason}: it was changed, or is another backup's"))
             }
             error => error,
         })?;
@@ -101,16 +101,18 @@ impl BackupDir {
     /// Looks at the files without reading the large ones. Where several are not those of the list, nothing is damaged, perhaps: they are
     /// another backup's.
     fn check_files(&self) -> Result<(), BackupError> {
-        let look = |file: &BackupFile| match self.check_length(file) {
-            Ok(()) if file.bytes <= SMALL_BYTES => self.read(file, &mut |_| {}, &mut |_| Ok(())),
-            looked => looked,
+        let check = |file: &BackupFile| match self.check_length(file) {
+            Ok(()) if file.bytes <= SMALL_FILE_BYTES => {
+                self.read(file, &mut |_| {}, &mut |_| Ok(()))
+            }
+            result => result,
         };
-        let faults: Vec<_> =
-            self.manifest.files.iter().filter_map(|file| look(file).err()).collect();
-        let count = faults.len();
-        let Some(first) = faults.into_iter().next() else { return Ok(()) };
+        let errors: Vec<_> =
+            self.manifest.files.iter().filter_map(|file| check(file).err()).collect();
+        let count = errors.len();
+        let Some(first) = errors.into_iter().next() else { return Ok(()) };
         match first {
-            BackupError::Damaged(reason) if count > 1 => Err(BackupError::Damaged(format!(
+            BackupError::Corrupt(reason) if count > 1 => Err(BackupError::Corrupt(format!(
                 "{reason}. {count} of its {} files are not those that {MANIFEST} lists: {FOLDER}/ is perhaps of another backup, or of another \
                  store; this one is of the store {}",
                 self.manifest.files.len(),
@@ -126,7 +128,7 @@ impl BackupDir {
     }
 
     #[must_use]
-    pub fn files(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.root.join(FOLDER)
     }
 
@@ -149,7 +151,7 @@ impl BackupDir {
             let path = target.join(&file.name);
             let failed = |source| BackupError::Write { path: path.clone(), source };
             let mut to = File::create(&path).map_err(failed)?;
-            self.read(file, progress, &mut |piece| to.write_all(piece).map_err(failed))?;
+            self.read(file, progress, &mut |chunk| to.write_all(chunk).map_err(failed))?;
             to.sync_all().map_err(failed)?;
         }
         Ok(())
@@ -159,14 +161,14 @@ impl BackupDir {
         let path = self.root.join(file.path());
         match fs::metadata(&path) {
             Ok(found) if found.len() == file.bytes => Ok(()),
-            Ok(found) => Err(BackupError::Damaged(format!(
+            Ok(found) => Err(BackupError::Corrupt(format!(
                 "{} has {} bytes, not {}",
                 path.display(),
                 found.len(),
                 file.bytes
             ))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(BackupError::Damaged(format!("{} is missing", path.display())))
+                Err(BackupError::Corrupt(format!("{} is missing", path.display())))
             }
             Err(source) => Err(BackupError::Read { path, source }),
         }
@@ -176,41 +178,41 @@ impl BackupDir {
         &self,
         file: &BackupFile,
         progress: &mut dyn FnMut(u64),
-        take: &mut dyn FnMut(&[u8]) -> Result<(), BackupError>,
+        consume: &mut dyn FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let path = self.root.join(file.path());
         let failed = |source| BackupError::Read { path: path.clone(), source };
         let mut from = File::open(&path).map_err(failed)?;
-        let mut piece = vec![0; BACKUP_PIECE_BYTES];
-        let mut summing = Summing::default();
+        let mut chunk = vec![0; BACKUP_PIECE_BYTES];
+        let mut hasher = Summing::default();
         loop {
-            let length = match from.read(&mut piece) {
+            let length = match from.read(&mut chunk) {
                 Ok(0) => break,
                 Ok(length) => length,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(failed(error)),
             };
-            let bytes = piece.get(..length).unwrap_or_default();
-            summing.update(bytes);
-            take(bytes)?;
+            let bytes = chunk.get(..length).unwrap_or_default();
+            hasher.update(bytes);
+            consume(bytes)?;
             progress(length as u64);
         }
-        self.compare(&file.path(), summing.finish())
+        self.verify_checksum(&file.path(), hasher.finish())
     }
 
-    fn compare(&self, path: &str, found: Checksum) -> Result<(), BackupError> {
-        match self.sums.get(path) {
+    fn verify_checksum(&self, path: &str, found: Checksum) -> Result<(), BackupError> {
+        match self.checksums.get(path) {
             Some(expected) if expected == found => Ok(()),
-            Some(_) => Err(BackupError::Damaged(format!(
+            Some(_) => Err(BackupError::Corrupt(format!(
                 "{} does not have the checksum that it was written with",
                 self.root.join(path).display()
             ))),
-            None => Err(BackupError::Damaged(format!("{SUMS} has no checksum of {path}"))),
+            None => Err(BackupError::Corrupt(format!("{SUMS} has no checksum of {path}"))),
         }
     }
 }
 
-fn read_list(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
+fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
     let failed = |source| BackupError::Read { path: path.to_owned(), source };
     let file = match File::open(path) {
         Ok(file) => file,
@@ -224,7 +226,7 @@ fn read_list(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
     let mut bytes = Vec::new();
     file.take(BACKUP_LIST_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > BACKUP_LIST_BYTES_MAX {
-        return Err(BackupError::Damaged(format!(
+        return Err(BackupError::Corrupt(format!(
             "{} is longer than {BACKUP_LIST_BYTES_MAX} bytes",
             path.display()
         )));

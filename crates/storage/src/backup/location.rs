@@ -10,25 +10,25 @@ use std::{
 use super::directory::BackupDir;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Within {
+pub enum EnclosingDir {
     DataDir(PathBuf),
     Backup(PathBuf),
 }
 
 /// The data directory or backup that a path lies in, whether there is anything at the path or not. That it is one itself does not count.
 #[must_use]
-pub fn lies_within(path: &Path) -> Option<Within> {
+pub fn find_enclosing_dir(path: &Path) -> Option<EnclosingDir> {
     let path = std::path::absolute(path).ok()?;
     // Links are followed: what counts is where the files come to lie.
-    let place = match fs::canonicalize(&path) {
+    let real_parent = match fs::canonicalize(&path) {
         Ok(real) => real.parent()?.to_owned(),
-        Err(_) => path.ancestors().skip(1).find_map(|above| fs::canonicalize(above).ok())?,
+        Err(_) => path.ancestors().skip(1).find_map(|ancestor| fs::canonicalize(ancestor).ok())?,
     };
-    place.ancestors().find_map(|above| {
-        if is_data_dir(above) {
-            Some(Within::DataDir(above.to_owned()))
+    real_parent.ancestors().find_map(|ancestor| {
+        if is_data_dir(ancestor) {
+            Some(EnclosingDir::DataDir(ancestor.to_owned()))
         } else {
-            BackupDir::is_one(above).then(|| Within::Backup(above.to_owned()))
+            BackupDir::is_backup(ancestor).then(|| EnclosingDir::Backup(ancestor.to_owned()))
         }
     })
 }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_path_lies_in_is_found_through_links_and_missing_parts() {
+    fn finds_enclosing_dir_through_symlinks_and_missing_components() {
         let root = tempfile::TempDir::new().expect("a directory");
         let root = root.path().canonicalize().expect("a path");
         let (data, backup) = (root.join("data"), root.join("backup"));
@@ -62,12 +62,12 @@ mod tests {
             ("backup", None),
             ("new/and/newer", None),
             ("link", None),
-            ("data/new", Some(Within::DataDir(data.clone()))),
-            ("data/db-000001", Some(Within::DataDir(data.clone()))),
-            ("link/new/newer", Some(Within::DataDir(data.clone()))),
-            ("backup/new", Some(Within::Backup(backup.clone()))),
+            ("data/new", Some(EnclosingDir::DataDir(data.clone()))),
+            ("data/db-000001", Some(EnclosingDir::DataDir(data.clone()))),
+            ("link/new/newer", Some(EnclosingDir::DataDir(data.clone()))),
+            ("backup/new", Some(EnclosingDir::Backup(backup.clone()))),
         ] {
-            assert_eq!(lies_within(&root.join(path)), expected, "{path}");
+            assert_eq!(find_enclosing_dir(&root.join(path)), expected, "{path}");
         }
     }
 }

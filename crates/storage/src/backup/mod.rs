@@ -2,7 +2,7 @@
 
 pub(crate) mod check_report;
 pub(crate) mod checkpoint;
+pub(crate) mod collection;
 pub(crate) mod directory;
-pub(crate) mod folder;
 pub(crate) mod location;
 pub(crate) mod writer;

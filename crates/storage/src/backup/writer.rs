@@ -23,34 +23,37 @@ pub(super) fn write_entries<R: Read>(
     dir: &Path,
     manifest: &Manifest,
     open: impl Fn(&BackupFile) -> io::Result<R>,
-    step: &mut dyn FnMut(u64) -> io::Result<()>,
+    on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> Result<(), BackupError> {
-    let mut sums = Sums::default();
-    let list = manifest.to_json();
-    sums.add(MANIFEST, write_file(&dir.join(MANIFEST), &*list, list.len() as u64, step)?);
-    let folder = dir.join(FOLDER);
-    fs::create_dir(&folder).map_err(|source| BackupError::Write { path: folder, source })?;
+    let mut checksums = Sums::default();
+    let manifest_json = manifest.to_json();
+    checksums.add(
+        MANIFEST,
+        write_file(&dir.join(MANIFEST), &*manifest_json, manifest_json.len() as u64, on_chunk)?,
+    );
+    let data_dir = dir.join(FOLDER);
+    fs::create_dir(&data_dir).map_err(|source| BackupError::Write { path: data_dir, source })?;
     for file in &manifest.files {
         let path = dir.join(file.path());
         let contents = open(file)
             .map_err(|source| BackupError::Read { path: file.name.clone().into(), source })?;
-        sums.add(file.path(), write_file(&path, contents, file.bytes, step)?);
+        checksums.add(file.path(), write_file(&path, contents, file.bytes, on_chunk)?);
     }
-    let sums = sums.to_text();
-    write_file(&dir.join(SUMS), sums.as_bytes(), sums.len() as u64, step).map(drop)
+    let checksums = checksums.to_text();
+    write_file(&dir.join(SUMS), checksums.as_bytes(), checksums.len() as u64, on_chunk).map(drop)
 }
 
 fn write_file(
     path: &Path,
     contents: impl Read,
     bytes: u64,
-    step: &mut dyn FnMut(u64) -> io::Result<()>,
+    on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> Result<Checksum, BackupError> {
-    let mut summing = Summing::default();
-    let written = copy(path, contents.take(bytes), &mut summing, step);
+    let mut hasher = Summing::default();
+    let written = copy(path, contents.take(bytes), &mut hasher, on_chunk);
     match written {
-        Ok(written) if written == bytes => Ok(summing.finish()),
-        Ok(written) => Err(BackupError::Damaged(format!(
+        Ok(written) if written == bytes => Ok(hasher.finish()),
+        Ok(written) => Err(BackupError::Corrupt(format!(
             "{} ended after {written} of {bytes} bytes",
             path.display()
         ))),
@@ -61,19 +64,19 @@ fn write_file(
 fn copy(
     path: &Path,
     mut from: impl Read,
-    summing: &mut Summing,
-    step: &mut dyn FnMut(u64) -> io::Result<()>,
+    hasher: &mut Summing,
+    on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut to = File::create_new(path)?;
-    let mut piece = vec![0; BACKUP_PIECE_BYTES];
+    let mut chunk = vec![0; BACKUP_PIECE_BYTES];
     let (mut written, mut unsynced) = (0, 0);
     loop {
-        let length = from.read(&mut piece)?;
+        let length = from.read(&mut chunk)?;
         if length == 0 {
             break;
         }
-        let bytes = piece.get(..length).unwrap_or_default();
-        summing.update(bytes);
+        let bytes = chunk.get(..length).unwrap_or_default();
+        hasher.update(bytes);
         to.write_all(bytes)?;
         written += length as u64;
         unsynced += length;
@@ -81,7 +84,7 @@ fn copy(
             to.sync_data()?;
             unsynced = 0;
         }
-        step(length as u64)?;
+        on_chunk(length as u64)?;
     }
     to.sync_all()?;
     // What is read back then comes from the disk, and the page cache keeps what requests need.

@@ -3,9 +3,9 @@
 use foldhash::HashMap;
 use kvstore_client::RawPage;
 
-use super::line::{Content, Line};
+use super::line::{ExportLine, LineContent};
 use crate::{
-    json::Members,
+    json::RawFields,
     limits::{EXPORT_COLUMN_NAME_BYTES_MAX, EXPORT_COLUMNS_MAX},
 };
 
@@ -16,19 +16,21 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    pub(super) fn of(names: Vec<String>) -> Self {
+    pub(super) fn from_names(names: Vec<String>) -> Self {
         let positions = names.iter().cloned().zip(0..).collect();
         Self { names, positions }
     }
 
     /// Adds the members of a page's documents.
-    pub(super) fn survey(mut self, page: &RawPage) -> anyhow::Result<Self> {
+    pub(super) fn add_page(mut self, page: &RawPage) -> anyhow::Result<Self> {
         let mut line = Vec::new();
         for value in page.values()?.iter() {
             line.clear();
             value.write(&mut line);
-            let Content::Document(document) = Line::parse(&line)?.content else { continue };
-            for (name, _) in Members::of(&document).unwrap_or_default().0 {
+            let LineContent::Document(document) = ExportLine::parse(&line)?.content else {
+                continue;
+            };
+            for (name, _) in RawFields::parse(&document).unwrap_or_default().0 {
                 if self.names.len() < EXPORT_COLUMNS_MAX
                     && !self.positions.contains_key(&name)
                     && fits_header(&name)

@@ -1,4 +1,4 @@
-//! `Line`: an entry as an export writes it, taken apart for the forms that are made of it.
+//! `ExportLine`: an entry as an export writes it, taken apart for the forms that are made of it.
 
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -8,14 +8,14 @@ use serde_json::value::RawValue;
 
 use crate::json;
 
-pub(super) struct Line {
+pub(super) struct ExportLine {
     pub(super) key: String,
-    pub(super) content: Content,
+    pub(super) content: LineContent,
     pub(super) content_type: Option<String>,
     pub(super) expires_at: Option<String>,
 }
 
-pub(super) enum Content {
+pub(super) enum LineContent {
     /// With its line breaks.
     Document(String),
     Text(String),
@@ -32,20 +32,21 @@ struct WireLine<'a> {
     expires_at: Option<String>,
 }
 
-impl Line {
+impl ExportLine {
     pub(super) fn parse(line: &[u8]) -> anyhow::Result<Self> {
         let WireLine { key, value, encoding, content_type, expires_at } =
-            serde_json::from_slice(line).context(NO_ENTRY)?;
+            serde_json::from_slice(line).context(INVALID_ENTRY)?;
         let is_document =
             content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
-        let text = || serde_json::from_str::<String>(value.get()).context(NO_ENTRY);
+        let text = || serde_json::from_str::<String>(value.get()).context(INVALID_ENTRY);
         let content = match (is_document, encoding) {
-            (true, None) => Content::Document(value.get().to_owned()),
-            (true, Some(_)) => Content::Document(
-                String::from_utf8(STANDARD.decode(text()?).context(NO_ENTRY)?).context(NO_ENTRY)?,
+            (true, None) => LineContent::Document(value.get().to_owned()),
+            (true, Some(_)) => LineContent::Document(
+                String::from_utf8(STANDARD.decode(text()?).context(INVALID_ENTRY)?)
+                    .context(INVALID_ENTRY)?,
             ),
-            (false, None) => Content::Text(text()?),
-            (false, Some(_)) => Content::Base64(text()?),
+            (false, None) => LineContent::Text(text()?),
+            (false, Some(_)) => LineContent::Base64(text()?),
         };
         let content_type =
             if is_document { Some(MediaType::JSON.to_owned()) } else { content_type };
@@ -56,17 +57,23 @@ impl Line {
 /// Appends a line. A document that is base64 in it, for its line breaks, is written without them.
 pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
     if memchr::memmem::find(line, b"\"encoding\":").is_some()
-        && let Line { key, content: Content::Document(document), content_type, expires_at } =
-            Line::parse(line)?
+        && let ExportLine {
+            key,
+            content: LineContent::Document(document),
+            content_type,
+            expires_at,
+        } = ExportLine::parse(line)?
     {
-        let more = [("content_type", content_type), ("expires_at", expires_at)];
-        let more = more.into_iter().filter_map(|(name, text)| Some((name, json::string(&text?))));
-        let members = [("key", json::string(&key)), ("value", json::on_one_line(&document))];
-        out.extend_from_slice(json::object(members.into_iter().chain(more)).as_bytes());
+        let optional_fields = [("content_type", content_type), ("expires_at", expires_at)];
+        let optional_fields = optional_fields
+            .into_iter()
+            .filter_map(|(name, text)| Some((name, json::string(&text?))));
+        let fields = [("key", json::string(&key)), ("value", json::on_one_line(&document))];
+        out.extend_from_slice(json::object(fields.into_iter().chain(optional_fields)).as_bytes());
     } else {
         out.extend_from_slice(line);
     }
     Ok(())
 }
 
-const NO_ENTRY: &str = "the server's page holds something that is no entry";
+const INVALID_ENTRY: &str = "the server's page holds something that is no entry";

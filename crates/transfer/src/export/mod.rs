@@ -1,15 +1,16 @@
 //! `kvstore export`: a range of keys as lines of JSON, page by page, with memory for two pages.
 //!
-//! While one page is written (`sink.rs`, on a thread of its own) the next one is on its way. A file comes into a part beside it
-//! (`part.rs`) with a note of how far it is (`state.rs`), so that an export that broke off can go on.
+//! While one page is written (`sink.rs`, on a thread of its own) the next one is on its way. A file
+//! comes into a part beside it (`partial_file.rs`) with a note of how far it is (`state.rs`), so
+//! that an export that broke off can go on.
 
 mod columns;
+mod csv_layout;
 mod line;
 mod paging;
-mod part;
+mod partial_file;
 mod sink;
 mod state;
-mod table;
 
 use std::{
     fs::{self, OpenOptions},
@@ -28,15 +29,15 @@ use tokio::task::spawn_blocking;
 pub use self::paging::PassEnd;
 use self::{
     columns::Columns,
-    paging::Transfer,
-    part::{Begin, Part},
-    sink::{Form, Sink, Target},
-    state::{Plan, Reached},
-    table::Table,
+    csv_layout::CsvLayout,
+    paging::PageFetcher,
+    partial_file::{PartialFile, StartMode},
+    sink::{ExportFormat, ExportSink, ExportTarget},
+    state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{
-    amount::Total, compression::Compression, frontend::Frontend, retry::Outage, table::Dialect,
-    wording,
+    amount::ProgressTotal, compression::Compression, frontend::Frontend, retry::OutageTracker,
+    table::Dialect, wording,
 };
 
 /// The options of an export. Call [`Export::validate`], [`Export::place`] and [`Export::run`] in that order.
@@ -82,9 +83,9 @@ impl Export {
     /// # Errors
     /// Fails if an option does not apply to the format.
     pub fn validate(&self) -> anyhow::Result<()> {
-        let has_table_option = self.columns || self.bom || self.dialect != Dialect::default();
+        let has_csv_option = self.columns || self.bom || self.dialect != Dialect::default();
         ensure!(
-            self.format == Format::Csv || !has_table_option,
+            self.format == Format::Csv || !has_csv_option,
             "--columns, --delimiter, --decimal and --bom need --format csv"
         );
         ensure!(
@@ -101,14 +102,14 @@ impl Export {
     /// [`kvstore_client::ClientError`].
     pub async fn run(
         &self,
-        place: Place,
+        open_destination: ExportDestination,
         client: Client,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<(anyhow::Result<PassEnd>, Exported)> {
-        let Place { target, part, reached } = place;
-        let after = reached.after()?;
-        let progress = frontend.start_progress(Total::Unknown, reached.amount());
-        let reached = Arc::new(Mutex::new(reached));
+        let ExportDestination { target, partial_file, checkpoint } = open_destination;
+        let after = checkpoint.after()?;
+        let progress = frontend.start_progress(ProgressTotal::Unknown, checkpoint.amount());
+        let checkpoint = Arc::new(Mutex::new(checkpoint));
         let query = PageQuery {
             start: self.start.clone(),
             end: self.end.clone(),
@@ -116,55 +117,58 @@ impl Export {
             prefix: self.prefix.clone(),
             ..PageQuery::default()
         };
-        let (outage, client) = Outage::new(client, self.retry_for, progress.teller());
-        let part = part.map(Arc::new);
-        let mut transfer = Transfer::new(
+        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.teller());
+        let partial_file = partial_file.map(Arc::new);
+        let mut transfer = PageFetcher::new(
             client,
             query,
             frontend,
             outage,
             progress,
-            Arc::clone(&reached),
-            part.clone(),
+            Arc::clone(&checkpoint),
+            partial_file.clone(),
         );
-        let ended = self.write(&mut transfer, target, reached).await;
-        Ok((ended, Exported { reached: transfer.end().await, part }))
+        let result = self.write(&mut transfer, target, checkpoint).await;
+        Ok((result, Exported { checkpoint: transfer.end().await, partial_file }))
     }
 
     async fn write(
         &self,
-        transfer: &mut Transfer<'_>,
-        target: Target,
-        reached: Arc<Mutex<Reached>>,
+        transfer: &mut PageFetcher<'_>,
+        target: ExportTarget,
+        checkpoint: Arc<Mutex<ExportCheckpoint>>,
     ) -> anyhow::Result<PassEnd> {
-        if self.columns && reached.lock().columns.is_none() {
+        if self.columns && checkpoint.lock().columns.is_none() {
             let (columns, PassEnd::Complete) =
-                transfer.pass(Columns::default(), Columns::survey).await?
+                transfer.pass(Columns::default(), Columns::add_page).await?
             else {
                 return Ok(PassEnd::Interrupted);
             };
-            reached.lock().columns = Some(columns.names().to_vec());
+            checkpoint.lock().columns = Some(columns.names().to_vec());
         }
-        let form = self.form(reached.lock().columns.clone());
+        let output_format = self.output_format(checkpoint.lock().columns.clone());
         let (sink, end) = transfer
-            .pass(Sink::new(target, self.compression(), form, reached), Sink::write)
+            .pass(
+                ExportSink::new(target, self.compression(), output_format, checkpoint),
+                ExportSink::write,
+            )
             .await?;
         spawn_blocking(move || sink.finish()).await.context("the thread that writes ended")??;
         Ok(end)
     }
 
-    fn form(&self, columns: Option<Vec<String>>) -> Form {
+    fn output_format(&self, columns: Option<Vec<String>>) -> ExportFormat {
         let delimiter = self.dialect.delimiter.unwrap_or(b',');
         match self.format {
-            Format::Csv => Form::Rows(Table {
+            Format::Csv => ExportFormat::Rows(CsvLayout {
                 delimiter,
                 decimal: self.dialect.decimal(delimiter),
-                has_mark: self.bom || delimiter == b';',
-                columns: columns.map(Columns::of),
+                has_bom: self.bom || delimiter == b';',
+                columns: columns.map(Columns::from_names),
             }),
-            Format::Ndjson if self.with_metadata => Form::Entries,
-            Format::Ndjson if self.compact => Form::CompactValues,
-            Format::Ndjson => Form::Values,
+            Format::Ndjson if self.with_metadata => ExportFormat::Entries,
+            Format::Ndjson if self.compact => ExportFormat::CompactValues,
+            Format::Ndjson => ExportFormat::Values,
         }
     }
 
@@ -175,9 +179,12 @@ impl Export {
         let mut layout: String =
             flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
         layout.extend(
-            self.dialect.delimiter.map(|sign| format!(" --delimiter {:?}", char::from(sign))),
+            self.dialect
+                .delimiter
+                .map(|delimiter| format!(" --delimiter {:?}", char::from(delimiter))),
         );
-        layout.extend(self.dialect.decimal.map(|decimal| format!(" --decimal {}", decimal.sign())));
+        layout
+            .extend(self.dialect.decimal.map(|decimal| format!(" --decimal {}", decimal.as_str())));
         layout
     }
 
@@ -187,21 +194,27 @@ impl Export {
     }
 
     fn compression(&self) -> Compression {
-        self.file.as_deref().map_or(Compression::None, Compression::of_path)
+        self.file.as_deref().map_or(Compression::None, Compression::from_path)
     }
 
     /// Where to write, and how far that is already.
     ///
     /// # Errors
     /// Fails if the file cannot be created, or if there is an earlier export that the options do not allow to replace or resume.
-    pub fn place(&self, server: &str) -> anyhow::Result<Place> {
-        let whole = |target| Ok(Place { target, part: None, reached: Reached::default() });
+    pub fn open_destination(&self, server: &str) -> anyhow::Result<ExportDestination> {
+        let direct = |target| {
+            Ok(ExportDestination {
+                target,
+                partial_file: None,
+                checkpoint: ExportCheckpoint::default(),
+            })
+        };
         let file = match &self.file {
-            _ if self.dry_run => return whole(Target::Nothing),
+            _ if self.dry_run => return direct(ExportTarget::Discard),
             Some(file) if !self.to_stdout() => file,
             _ => {
                 ensure!(!self.resume, "--resume goes on with a file; name it");
-                return whole(Target::Stdout(io::stdout()));
+                return direct(ExportTarget::Stdout(io::stdout()));
             }
         };
         if is_device(file) {
@@ -212,17 +225,17 @@ impl Export {
                 file.display()
             );
             let opened = OpenOptions::new().write(true).open(file);
-            return whole(Target::File(
+            return direct(ExportTarget::File(
                 opened.with_context(|| format!("can't write {}", file.display()))?,
             ));
         }
-        let begin = match (self.resume, self.force) {
-            (true, _) => Begin::Resume,
-            (_, true) => Begin::Replace,
-            _ => Begin::New,
+        let mode = match (self.resume, self.force) {
+            (true, _) => StartMode::Resume,
+            (_, true) => StartMode::Replace,
+            _ => StartMode::New,
         };
         let key = |key: &Option<Key>| key.as_ref().map(|key| key.as_str().to_owned());
-        let plan = Plan {
+        let plan = ExportPlan {
             server: server.to_owned(),
             prefix: self.prefix.clone(),
             start: key(&self.start),
@@ -232,38 +245,42 @@ impl Export {
             is_table: self.format == Format::Csv,
             layout: self.layout(),
         };
-        let (part, target, reached) = Part::begin(file, begin, plan)?;
-        Ok(Place { target: Target::File(target), part: Some(part), reached })
+        let (partial_file, target, checkpoint) = PartialFile::start(file, mode, plan)?;
+        Ok(ExportDestination {
+            target: ExportTarget::File(target),
+            partial_file: Some(partial_file),
+            checkpoint,
+        })
     }
 }
 
 /// Where an export goes.
-pub struct Place {
-    target: Target,
-    part: Option<Part>,
-    reached: Reached,
+pub struct ExportDestination {
+    target: ExportTarget,
+    partial_file: Option<PartialFile>,
+    checkpoint: ExportCheckpoint,
 }
 
-impl Place {
+impl ExportDestination {
     /// Returns the last key that an interrupted export wrote, if this export resumes one.
     ///
     /// # Errors
     /// Fails if the saved key is invalid.
     pub fn after(&self) -> anyhow::Result<Option<Key>> {
-        self.reached.after()
+        self.checkpoint.after()
     }
 }
 
 /// The output of an export that has stopped writing.
 pub struct Exported {
-    reached: Reached,
-    part: Option<Arc<Part>>,
+    checkpoint: ExportCheckpoint,
+    partial_file: Option<Arc<PartialFile>>,
 }
 
 impl Exported {
     /// Returns the number of entries written.
     pub const fn entries(&self) -> u64 {
-        self.reached.entries
+        self.checkpoint.entries
     }
 
     /// Gives the partial file its final name.
@@ -271,12 +288,12 @@ impl Exported {
     /// # Errors
     /// Fails if the file cannot be renamed.
     pub fn become_whole(&self) -> anyhow::Result<()> {
-        self.part.as_deref().map_or(Ok(()), Part::become_whole)
+        self.partial_file.as_deref().map_or(Ok(()), PartialFile::publish)
     }
 
     /// Saves the state of an incomplete export, and returns a message that explains how to continue.
     pub fn break_off(&self) -> String {
-        stopped(&self.reached, self.part.as_deref())
+        handle_interruption(&self.checkpoint, self.partial_file.as_deref())
     }
 }
 
@@ -285,19 +302,22 @@ fn is_device(file: &Path) -> bool {
 }
 
 /// How far an export came that broke off, and what can be done. What is of no use is removed.
-fn stopped(reached: &Reached, part: Option<&Part>) -> String {
-    let entries = wording::entries(reached.entries);
-    let Some(part) = part else {
+fn handle_interruption(
+    checkpoint: &ExportCheckpoint,
+    partial_file: Option<&PartialFile>,
+) -> String {
+    let entries = wording::entries(checkpoint.entries);
+    let Some(partial_file) = partial_file else {
         return format!("the export stopped after {entries}; start it again");
     };
-    let reached = part.break_off(reached);
-    if reached.entries == 0 {
-        part.remove();
+    let checkpoint = partial_file.suspend(checkpoint);
+    if checkpoint.entries == 0 {
+        partial_file.remove();
         return "the export stopped before its first entry was written; start it again".into();
     }
     format!(
         "the export stopped after {}, which are in {}; go on with the same command and --resume (in place of --force, if that is there)",
-        wording::entries(reached.entries),
-        part.path().display()
+        wording::entries(checkpoint.entries),
+        partial_file.path().display()
     )
 }

@@ -1,4 +1,5 @@
-//! `Transfer`: passes over the pages of a range, with progress and a note of how far the file is. It does not know what is made of a page.
+//! `PageFetcher`: passes over the pages of a range, with progress and a note of how far the file
+//! is. It does not know what is made of a page.
 
 use std::{
     sync::Arc,
@@ -11,25 +12,25 @@ use kvstore_types::limits::PAGE_ENTRIES_MAX;
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::{part::Part, state::Reached};
+use super::{partial_file::PartialFile, state::ExportCheckpoint};
 use crate::{
     frontend::{Frontend, ProgressReporter},
     limits::EXPORT_PAGE_BYTES,
-    retry::Outage,
+    retry::OutageTracker,
 };
 
 /// Entries of the first page, from which the size of the others is told.
 const FIRST_PAGE_ENTRIES: usize = 500;
-const TICK: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Between two notes of how far the part is.
-const KEEP_EVERY: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) struct Transfer<'a> {
+pub(super) struct PageFetcher<'a> {
     client: Client,
     query: PageQuery,
     frontend: &'a dyn Frontend,
-    outage: Outage,
-    watch: Watch,
+    outage: OutageTracker,
+    tracker: ProgressTracker,
 }
 
 /// How a pass over the range ended.
@@ -40,15 +41,15 @@ pub enum PassEnd {
     Interrupted,
 }
 
-impl<'a> Transfer<'a> {
+impl<'a> PageFetcher<'a> {
     pub(super) fn new(
         client: Client,
         query: PageQuery,
         frontend: &'a dyn Frontend,
-        outage: Outage,
+        outage: OutageTracker,
         progress: Box<dyn ProgressReporter>,
-        reached: Arc<Mutex<Reached>>,
-        part: Option<Arc<Part>>,
+        checkpoint: Arc<Mutex<ExportCheckpoint>>,
+        partial_file: Option<Arc<PartialFile>>,
     ) -> Self {
         let query = PageQuery { page_entries_max: Some(FIRST_PAGE_ENTRIES), ..query };
         Self {
@@ -56,13 +57,19 @@ impl<'a> Transfer<'a> {
             query,
             frontend,
             outage,
-            watch: Watch { progress, reached, part, keeping: None, kept_at: Instant::now() },
+            tracker: ProgressTracker {
+                progress,
+                checkpoint,
+                partial_file,
+                save_task: None,
+                saved_at: Instant::now(),
+            },
         }
     }
 
     /// Gives how far it came.
-    pub(super) async fn end(mut self) -> Reached {
-        self.watch.end().await
+    pub(super) async fn end(mut self) -> ExportCheckpoint {
+        self.tracker.end().await
     }
 
     /// Gives every page to `write`, on a thread that may block. Nothing is being written any more when it ends.
@@ -73,7 +80,7 @@ impl<'a> Transfer<'a> {
     ) -> anyhow::Result<(S, PassEnd)> {
         let mut pages = self.client.pages(&self.query);
         let mut signals = self.frontend.register_signals().context("signals can't be caught")?;
-        let mut ticks = tokio::time::interval(TICK);
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
         let mut end = PassEnd::Complete;
@@ -88,7 +95,7 @@ impl<'a> Transfer<'a> {
                             end = PassEnd::Interrupted;
                             break Ok(None);
                         }
-                        _ = ticks.tick() => if let Err(error) = self.watch.tick().await { break Err(error) },
+                        _ = ticks.tick() => if let Err(error) = self.tracker.tick().await { break Err(error) },
                     }
                 }
             };
@@ -103,57 +110,59 @@ impl<'a> Transfer<'a> {
 }
 
 /// Shows how far an export is, and keeps a note of it.
-struct Watch {
+struct ProgressTracker {
     progress: Box<dyn ProgressReporter>,
-    reached: Arc<Mutex<Reached>>,
-    part: Option<Arc<Part>>,
+    checkpoint: Arc<Mutex<ExportCheckpoint>>,
+    partial_file: Option<Arc<PartialFile>>,
     /// A note on its way to the disk, which is not waited for.
-    keeping: Option<JoinHandle<anyhow::Result<()>>>,
-    kept_at: Instant,
+    save_task: Option<JoinHandle<anyhow::Result<()>>>,
+    saved_at: Instant,
 }
 
-impl Watch {
+impl ProgressTracker {
     async fn tick(&mut self) -> anyhow::Result<()> {
-        let reached = self.reached.lock().clone();
-        self.progress.at(reached.amount());
-        let Some(part) = self.part.clone().filter(|_| self.kept_at.elapsed() >= KEEP_EVERY) else {
+        let checkpoint = self.checkpoint.lock().clone();
+        self.progress.at(checkpoint.amount());
+        let Some(partial_file) =
+            self.partial_file.clone().filter(|_| self.saved_at.elapsed() >= CHECKPOINT_INTERVAL)
+        else {
             return Ok(());
         };
-        if self.keeping.as_ref().is_some_and(|keeping| !keeping.is_finished()) {
+        if self.save_task.as_ref().is_some_and(|save_task| !save_task.is_finished()) {
             return Ok(());
         }
-        self.settle().await?;
-        self.kept_at = Instant::now();
-        self.keeping = Some(spawn_blocking(move || part.keep(&reached)));
+        self.wait_for_save().await?;
+        self.saved_at = Instant::now();
+        self.save_task = Some(spawn_blocking(move || partial_file.save_checkpoint(&checkpoint)));
         Ok(())
     }
 
     /// Waits until no note is on its way.
-    async fn settle(&mut self) -> anyhow::Result<()> {
-        let Some(keeping) = self.keeping.take() else { return Ok(()) };
-        keeping.await.context("the thread that keeps the state ended")?
+    async fn wait_for_save(&mut self) -> anyhow::Result<()> {
+        let Some(save_task) = self.save_task.take() else { return Ok(()) };
+        save_task.await.context("the thread that keeps the state ended")?
     }
 
     /// Gives how far it came.
-    async fn end(&mut self) -> Reached {
+    async fn end(&mut self) -> ExportCheckpoint {
         // A note that failed is made again.
-        let _ = self.settle().await;
-        let reached: Reached = self.reached.lock().clone();
-        self.progress.end(reached.amount());
-        reached
+        let _ = self.wait_for_save().await;
+        let checkpoint: ExportCheckpoint = self.checkpoint.lock().clone();
+        self.progress.end(checkpoint.amount());
+        checkpoint
     }
 }
 
 /// The next page, waited for while the server is away.
-async fn next_page(pages: &mut Pages, outage: &Outage) -> anyhow::Result<Option<RawPage>> {
+async fn next_page(pages: &mut Pages, outage: &OutageTracker) -> anyhow::Result<Option<RawPage>> {
     let mut backoff = Backoff::default();
     loop {
         match pages.next_raw().await {
             Ok(page) => {
-                outage.is_over();
+                outage.record_success();
                 return Ok(page);
             }
-            Err(error) => match outage.wait(&error, &mut backoff) {
+            Err(error) => match outage.retry_delay(&error, &mut backoff) {
                 Some(wait) => tokio::time::sleep(wait).await,
                 None => return Err(error.into()),
             },

@@ -14,11 +14,11 @@ use kvstore_client::{ClientError, PageEntry, PageValue, RawPage};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
-use super::{line::write_compact, state::Reached, table::Table};
+use super::{csv_layout::CsvLayout, line::write_compact, state::ExportCheckpoint};
 use crate::{compression::Compression, escape::escape_json};
 
 /// What a line holds of an entry.
-pub(super) enum Form {
+pub(super) enum ExportFormat {
     /// What another store needs to have the same value under the same key.
     Values,
     /// The same, with documents that have line breaks on one line, and not as base64.
@@ -26,68 +26,76 @@ pub(super) enum Form {
     /// All of it.
     Entries,
     /// The same as the first, as rows of CSV.
-    Rows(Table),
+    Rows(CsvLayout),
 }
 
 /// Where the lines go.
-pub(super) enum Target {
+pub(super) enum ExportTarget {
     File(File),
     Stdout(io::Stdout),
-    Nothing,
+    Discard,
 }
 
-impl Target {
+impl ExportTarget {
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::File(file) => file.write_all(bytes),
             Self::Stdout(stdout) => stdout.write_all(bytes),
-            Self::Nothing => Ok(()),
+            Self::Discard => Ok(()),
         }
     }
 }
 
 /// Lines are written when there are so many bytes of them.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Where they are compressed, more of them make smaller files.
-const PACKED_PIECE_BYTES: usize = 1 << 20;
+const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes pages.
-pub(super) struct Sink {
-    target: Target,
+pub(super) struct ExportSink {
+    target: ExportTarget,
     compression: Compression,
-    form: Arc<Form>,
-    reached: Arc<Mutex<Reached>>,
+    format: Arc<ExportFormat>,
+    checkpoint: Arc<Mutex<ExportCheckpoint>>,
     /// The lines go to a terminal, which nothing stored may steer.
-    is_shown: bool,
+    is_terminal: bool,
     /// Lines that are not written yet, and how many they are.
     lines: Vec<u8>,
     count: u64,
 }
 
-impl Sink {
+impl ExportSink {
     /// Appends at `reached`, and advances it after each piece.
     pub(super) fn new(
-        target: Target,
+        target: ExportTarget,
         compression: Compression,
-        form: Form,
-        reached: Arc<Mutex<Reached>>,
+        format: ExportFormat,
+        checkpoint: Arc<Mutex<ExportCheckpoint>>,
     ) -> Self {
-        let is_shown = matches!(&target, Target::Stdout(stdout) if stdout.is_terminal());
+        let is_terminal = matches!(&target, ExportTarget::Stdout(stdout) if stdout.is_terminal());
         let mut lines = Vec::new();
-        if let Form::Rows(table) = &form
-            && reached.lock().file_bytes == 0
+        if let ExportFormat::Rows(table) = &format
+            && checkpoint.lock().file_bytes == 0
         {
             table.write_header(&mut lines);
         }
-        Self { target, compression, form: Arc::new(form), is_shown, reached, lines, count: 0 }
+        Self {
+            target,
+            compression,
+            format: Arc::new(format),
+            is_terminal,
+            checkpoint,
+            lines,
+            count: 0,
+        }
     }
 
     /// Writes a page's entries.
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
-        match &*Arc::clone(&self.form) {
-            Form::Entries => {
+        match &*Arc::clone(&self.format) {
+            ExportFormat::Entries => {
                 let entries = page.entries()?;
-                self.take(
+                self.write_items(
                     entries.iter(),
                     |entry, lines| {
                         entry.write(lines);
@@ -96,9 +104,9 @@ impl Sink {
                     PageEntry::key,
                 )?;
             }
-            Form::Values => {
+            ExportFormat::Values => {
                 let values = page.values()?;
-                self.take(
+                self.write_items(
                     values.iter(),
                     |value, lines| {
                         value.write(lines);
@@ -107,16 +115,16 @@ impl Sink {
                     PageValue::key,
                 )?;
             }
-            Form::CompactValues => self.take_converted(page, write_compact)?,
-            Form::Rows(table) => {
-                self.take_converted(page, |line, out| table.write_row(line, out))?
+            ExportFormat::CompactValues => self.write_converted(page, write_compact)?,
+            ExportFormat::Rows(table) => {
+                self.write_converted(page, |line, out| table.write_row(line, out))?
             }
         }
         Ok(self)
     }
 
     /// Writes what `convert` makes of each entry's line.
-    fn take_converted(
+    fn write_converted(
         &mut self,
         page: &RawPage,
         convert: impl Fn(&[u8], &mut Vec<u8>) -> anyhow::Result<()>,
@@ -127,52 +135,55 @@ impl Sink {
             value.write(&mut line);
             convert(&line, lines)
         };
-        self.take(values.iter(), write, PageValue::key)
+        self.write_items(values.iter(), write, PageValue::key)
     }
 
-    fn take<T>(
+    fn write_items<T>(
         &mut self,
         items: impl Iterator<Item = T>,
         mut write: impl FnMut(&T, &mut Vec<u8>) -> anyhow::Result<()>,
         key: impl Fn(&T) -> Result<Key, ClientError>,
     ) -> anyhow::Result<()> {
-        let piece_bytes =
-            if self.compression == Compression::None { PIECE_BYTES } else { PACKED_PIECE_BYTES };
+        let chunk_bytes = if self.compression == Compression::None {
+            CHUNK_BYTES
+        } else {
+            COMPRESSED_CHUNK_BYTES
+        };
         let mut last = None;
         for item in items {
             write(&item, &mut self.lines)?;
-            if !matches!(*self.form, Form::Rows(_)) {
+            if !matches!(*self.format, ExportFormat::Rows(_)) {
                 self.lines.push(b'\n');
             }
             self.count += 1;
-            last = if self.lines.len() < piece_bytes {
+            last = if self.lines.len() < chunk_bytes {
                 Some(item)
             } else {
-                self.write_piece(Some(&key(&item)?))?;
+                self.write_chunk(Some(&key(&item)?))?;
                 None
             };
         }
-        last.map_or(Ok(()), |item| self.write_piece(Some(&key(&item)?)))
+        last.map_or(Ok(()), |item| self.write_chunk(Some(&key(&item)?)))
     }
 
     /// Writes the lines that there are. The last one has this key, unless it is a header.
-    fn write_piece(&mut self, last_key: Option<&Key>) -> anyhow::Result<()> {
+    fn write_chunk(&mut self, last_key: Option<&Key>) -> anyhow::Result<()> {
         let written = match self.compression {
-            Compression::None if self.is_shown => {
-                let shown = escape_json(&String::from_utf8_lossy(&self.lines));
-                self.target.write_all(shown.as_bytes()).map(|()| self.lines.len())
+            Compression::None if self.is_terminal => {
+                let escaped = escape_json(&String::from_utf8_lossy(&self.lines));
+                self.target.write_all(escaped.as_bytes()).map(|()| self.lines.len())
             }
             Compression::None => self.target.write_all(&self.lines).map(|()| self.lines.len()),
-            packs => packs
-                .pack(&self.lines)
-                .and_then(|packed| self.target.write_all(&packed).map(|()| packed.len())),
+            compression => compression.compress(&self.lines).and_then(|compressed| {
+                self.target.write_all(&compressed).map(|()| compressed.len())
+            }),
         };
-        let file_bytes = written.context(CANT_WRITE)? as u64;
-        let mut reached = self.reached.lock();
-        reached.entries += self.count;
-        reached.bytes += self.lines.len() as u64;
-        reached.file_bytes += file_bytes;
-        reached.last_key = last_key.map(|key| key.as_str().to_owned());
+        let file_bytes = written.context(WRITE_FAILED)? as u64;
+        let mut checkpoint = self.checkpoint.lock();
+        checkpoint.entries += self.count;
+        checkpoint.bytes += self.lines.len() as u64;
+        checkpoint.file_bytes += file_bytes;
+        checkpoint.last_key = last_key.map(|key| key.as_str().to_owned());
         self.lines.clear();
         self.count = 0;
         Ok(())
@@ -181,28 +192,27 @@ impl Sink {
     /// Brings everything to the disk.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
         if !self.lines.is_empty() {
-            self.write_piece(None)?;
+            self.write_chunk(None)?;
         }
-        if self.reached.lock().file_bytes == 0 && self.compression != Compression::None {
+        if self.checkpoint.lock().file_bytes == 0 && self.compression != Compression::None {
             // An empty file would be no compressed file.
-            let empty = self
-                .compression
-                .pack(b"")
-                .and_then(|packed| self.target.write_all(&packed).map(|()| packed.len()));
-            self.reached.lock().file_bytes = empty.context(CANT_WRITE)? as u64;
+            let empty = self.compression.compress(b"").and_then(|compressed| {
+                self.target.write_all(&compressed).map(|()| compressed.len())
+            });
+            self.checkpoint.lock().file_bytes = empty.context(WRITE_FAILED)? as u64;
         }
         match self.target {
-            Target::File(file) => match file.sync_all() {
+            ExportTarget::File(file) => match file.sync_all() {
                 // A device or a pipe has nothing to bring anywhere.
                 Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
-                    Err(error).context(CANT_WRITE)
+                    Err(error).context(WRITE_FAILED)
                 }
                 _ => Ok(()),
             },
-            Target::Stdout(mut stdout) => stdout.flush().context(CANT_WRITE),
-            Target::Nothing => Ok(()),
+            ExportTarget::Stdout(mut stdout) => stdout.flush().context(WRITE_FAILED),
+            ExportTarget::Discard => Ok(()),
         }
     }
 }
 
-const CANT_WRITE: &str = "the entries can't be written; make room, or export to another place";
+const WRITE_FAILED: &str = "the entries can't be written; make room, or export to another place";

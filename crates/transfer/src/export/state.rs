@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use kvstore_types::Key;
 use serde::{Deserialize, Serialize};
 
-use crate::{amount::Amount, resume_file::ResumeFile};
+use crate::{amount::ProgressAmount, resume_file::ResumeFile};
 
 const FORMAT: u32 = 1;
 
@@ -12,15 +12,15 @@ const FORMAT: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ExportState {
     format: u32,
-    pub(super) plan: Plan,
+    pub(super) plan: ExportPlan,
     /// Whether a file that is there gives way in the end.
     pub(super) replaces: bool,
-    pub(super) reached: Reached,
+    pub(super) reached: ExportCheckpoint,
 }
 
 /// What is exported, from where, and in which form. Two exports with one plan have the same lines, as long as nothing is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Plan {
+pub(super) struct ExportPlan {
     pub(super) server: String,
     pub(super) prefix: Option<String>,
     pub(super) start: Option<String>,
@@ -37,7 +37,7 @@ pub(super) struct Plan {
 
 /// How far the file is: so much of it is whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reached {
+pub(super) struct ExportCheckpoint {
     pub(super) entries: u64,
     /// Bytes of lines, before they are compressed.
     pub(super) bytes: u64,
@@ -50,9 +50,9 @@ pub(super) struct Reached {
     pub(super) columns: Option<Vec<String>>,
 }
 
-impl Reached {
-    pub(super) const fn amount(&self) -> Amount {
-        Amount { entries: self.entries, bytes: self.bytes }
+impl ExportCheckpoint {
+    pub(super) const fn amount(&self) -> ProgressAmount {
+        ProgressAmount { entries: self.entries, bytes: self.bytes }
     }
 
     /// The key after which to go on.
@@ -68,25 +68,25 @@ impl Reached {
 }
 
 impl ExportState {
-    pub(super) fn new(plan: Plan, replaces: bool) -> Self {
-        Self { format: FORMAT, plan, replaces, reached: Reached::default() }
+    pub(super) fn new(plan: ExportPlan, replaces: bool) -> Self {
+        Self { format: FORMAT, plan, replaces, reached: ExportCheckpoint::default() }
     }
 
     /// The state of an export that broke off, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
         let Some(text) = file.read()? else { return Ok(None) };
-        let named = file.path().display();
+        let path = file.path().display();
         let state: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{named} is not the state of an export; begin again with --force in place of --resume"))?;
+            .with_context(|| format!("{path} is not the state of an export; begin again with --force in place of --resume"))?;
         ensure!(
             state.format == FORMAT,
-            "{named} was written by another version of kvstore; go on with that one, or begin again with --force"
+            "{path} was written by another version of kvstore; go on with that one, or begin again with --force"
         );
         Ok(Some(state))
     }
 
     /// Whether this export may go on: lines of another one must not follow.
-    pub(super) fn check(&self, plan: &Plan) -> anyhow::Result<()> {
+    pub(super) fn check(&self, plan: &ExportPlan) -> anyhow::Result<()> {
         ensure!(
             self.plan == *plan,
             "the export that broke off was of {}, and this one is of {}; go on with what it was, or begin again with --force in place of --resume",
@@ -97,7 +97,7 @@ impl ExportState {
     }
 }
 
-impl std::fmt::Display for Plan {
+impl std::fmt::Display for ExportPlan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.server)?;
         for (flag, value) in

@@ -1,12 +1,12 @@
 //! A JSON array as a source of items: where each of them ends is found byte by byte, so that the array is never held.
 
-use crate::text_encoding::without_mark;
+use crate::text_encoding::strip_bom;
 
 /// How many bytes belong to an item, and what follows them.
 #[derive(Clone, Copy)]
-pub(super) enum Found {
+pub(super) enum ScanResult {
     /// The item goes on.
-    Part(usize),
+    Incomplete(usize),
     /// The item ends there.
     Item(usize),
     /// The array ends there, without another item.
@@ -15,18 +15,18 @@ pub(super) enum Found {
 
 /// Finds the ends of items, whatever is in them. What is wrong within an item, its parser says.
 #[derive(Debug, Default)]
-pub(super) struct Items {
+pub(super) struct ArrayScanner {
     depth: usize,
     in_string: bool,
     is_escaped: bool,
     /// In a number, or another word without an end of its own.
-    in_word: bool,
+    in_literal: bool,
 }
 
-impl Items {
+impl ArrayScanner {
     /// Looks at the next bytes.
-    pub(super) fn find(&mut self, part: &[u8]) -> Found {
-        for (at, byte) in part.iter().enumerate() {
+    pub(super) fn scan(&mut self, chunk: &[u8]) -> ScanResult {
+        for (at, byte) in chunk.iter().enumerate() {
             if self.in_string {
                 match byte {
                     _ if self.is_escaped => self.is_escaped = false,
@@ -51,26 +51,26 @@ impl Items {
                     }
                 }
                 _ if self.depth > 0 => {}
-                b']' | b'}' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_word => {
+                b']' | b'}' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_literal => {
                     return self.item(at);
                 }
-                b']' => return Found::End(at + 1),
+                b']' => return ScanResult::End(at + 1),
                 b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
-                _ => self.in_word = true,
+                _ => self.in_literal = true,
             }
         }
-        Found::Part(part.len())
+        ScanResult::Incomplete(chunk.len())
     }
 
-    const fn item(&mut self, end: usize) -> Found {
-        self.in_word = false;
-        Found::Item(end)
+    const fn item(&mut self, end: usize) -> ScanResult {
+        self.in_literal = false;
+        ScanResult::Item(end)
     }
 }
 
 /// How many bytes stand before the first item, where the input is an array, or an object whose member `items` is one.
-pub(super) fn opening(beginning: &[u8]) -> Option<usize> {
-    let mut rest = without_mark(beginning).trim_ascii_start();
+pub(super) fn opening_len(beginning: &[u8]) -> Option<usize> {
+    let mut rest = strip_bom(beginning).trim_ascii_start();
     if let Some(object) = rest.strip_prefix(b"{") {
         let value = object.trim_ascii_start().strip_prefix(br#""items""#)?.trim_ascii_start();
         rest = value.strip_prefix(b":")?.trim_ascii_start();
@@ -79,7 +79,7 @@ pub(super) fn opening(beginning: &[u8]) -> Option<usize> {
 }
 
 /// Whether what follows an item is more of an array: no line begins like this.
-pub(super) fn goes_on(rest: &[u8]) -> bool {
+pub(super) fn continues_array(rest: &[u8]) -> bool {
     matches!(rest.trim_ascii_start(), [b',' | b']', ..])
 }
 
@@ -90,7 +90,7 @@ pub(super) fn without_separator(item: &[u8]) -> &[u8] {
 }
 
 /// How many bytes after the end of an array say nothing: white space, and the end of the object around it.
-pub(super) fn closing(rest: &[u8]) -> usize {
+pub(super) fn closing_len(rest: &[u8]) -> usize {
     rest.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == b'}').count()
 }
 
@@ -99,19 +99,19 @@ mod tests {
     use super::*;
 
     /// The items of an array that comes in pieces of so many bytes.
-    fn items(array: &str, piece: usize) -> (Vec<String>, usize) {
+    fn items(array: &str, chunk_size: usize) -> (Vec<String>, usize) {
         let bytes = array.as_bytes();
-        let mut at = opening(bytes).expect("an array");
-        let (mut items, mut item, mut found) = (Items::default(), Vec::new(), Vec::new());
+        let mut at = opening_len(bytes).expect("an array");
+        let (mut items, mut item, mut found) = (ArrayScanner::default(), Vec::new(), Vec::new());
         while at < bytes.len() {
-            let part = &bytes[at..bytes.len().min(at + piece)];
-            let (taken, ends) = match items.find(part) {
-                Found::Part(taken) => (taken, false),
-                Found::Item(taken) => (taken, true),
-                Found::End(taken) => return (found, at + taken),
+            let chunk = &bytes[at..bytes.len().min(at + chunk_size)];
+            let (consumed, ends) = match items.scan(chunk) {
+                ScanResult::Incomplete(consumed) => (consumed, false),
+                ScanResult::Item(consumed) => (consumed, true),
+                ScanResult::End(consumed) => return (found, at + consumed),
             };
-            item.extend_from_slice(&part[..taken]);
-            at += taken;
+            item.extend_from_slice(&chunk[..consumed]);
+            at += consumed;
             if ends {
                 found.push(String::from_utf8(without_separator(&item).to_vec()).expect("UTF-8"));
                 item.clear();
@@ -121,19 +121,23 @@ mod tests {
     }
 
     #[test]
-    fn items_end_where_they_do_however_the_array_comes() {
-        let strange = r#"{"a]": "\"}],\\", "b": [{}, [1]]}"#;
+    fn item_boundaries_do_not_depend_on_chunk_size() {
+        let tricky = r#"{"a]": "\"}],\\", "b": [{}, [1]]}"#;
         let array =
-            format!("\u{feff}\n {{ \"items\" : [ {strange} ,\n{strange},1, \"],\\\"\",null ] }} ");
-        for piece in [1, 2, 7, 1_000] {
-            let (found, end) = items(&array, piece);
-            assert_eq!(found, [strange, strange, "1", r#""],\"""#, "null"], "in pieces of {piece}");
-            assert_eq!(closing(&array.as_bytes()[end..]), " } ".len());
+            format!("\u{feff}\n {{ \"items\" : [ {tricky} ,\n{tricky},1, \"],\\\"\",null ] }} ");
+        for chunk_size in [1, 2, 7, 1_000] {
+            let (found, end) = items(&array, chunk_size);
+            assert_eq!(
+                found,
+                [tricky, tricky, "1", r#""],\"""#, "null"],
+                "in pieces of {chunk_size}"
+            );
+            assert_eq!(closing_len(&array.as_bytes()[end..]), " } ".len());
         }
         assert_eq!(items("[]", 1), (Vec::new(), 2));
         assert_eq!(items("[1", 9), (Vec::new(), 2), "what may go on is no item yet");
         for other in ["", "{\"key\": []}", "{\"items\": 1}", "x[", "{\"items"] {
-            assert_eq!(opening(other.as_bytes()), None, "{other}");
+            assert_eq!(opening_len(other.as_bytes()), None, "{other}");
         }
     }
 }

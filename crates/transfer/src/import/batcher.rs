@@ -8,15 +8,15 @@ use kvstore_types::Key;
 use tokio::sync::mpsc::Sender;
 
 use super::{
-    documents::document_of,
-    losses::Losses,
-    state::{Stretch, Totals},
+    documents::convert_to_document,
+    losses::DataLosses,
+    state::{ImportTotals, InputRange},
 };
 use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_KEYS_COMPARED_MAX};
 
 /// Items that are sent together.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct ImportBatch {
     pub(super) items: EncodedItems,
     /// What the input consists of: lines, or items of another format.
     pub(super) unit: &'static str,
@@ -25,31 +25,31 @@ pub(super) struct Batch {
     /// Hashes of the keys: batches that share one are not under way together.
     pub(super) keys: Vec<u64>,
     /// The part of the input that it was made from.
-    pub(super) stretch: Stretch,
+    pub(super) range: InputRange,
     /// At the end of that part.
-    pub(super) totals: Totals,
+    pub(super) totals: ImportTotals,
     /// Bytes of the input file that had been read by then.
     pub(super) read: u64,
 }
 
 /// From a source's thread.
 #[derive(Debug)]
-pub(super) enum Message {
-    Batch(Box<Batch>),
+pub(super) enum ReaderMessage {
+    ImportBatch(Box<ImportBatch>),
     /// A line that can't be stored.
-    Fault {
-        place: String,
+    Invalid {
+        location: String,
         reason: String,
     },
     /// Something that the user should know.
     Note(String),
     /// The source is at its end, or can't go on.
-    End(anyhow::Result<Totals>),
+    End(anyhow::Result<ImportTotals>),
 }
 
 /// What to do with a line that is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnFault {
+pub(super) enum OnInvalid {
     Stop,
     Skip,
 }
@@ -57,32 +57,32 @@ pub(super) enum OnFault {
 /// Whoever takes the batches has gone: the source should end.
 #[derive(Debug, thiserror::Error)]
 #[error("the import was ended")]
-pub(super) struct Ended;
+pub(super) struct ImportStopped;
 
 /// Makes batches.
 pub(super) struct Batcher {
-    to: Sender<Message>,
+    sender: Sender<ReaderMessage>,
     unit: &'static str,
     /// Rows before the first one that is taken: titles and the header.
     rows_before: u64,
     /// Hashes of the keys so far, where a key that comes again is reported.
     earlier_keys: Option<HashSet<u64>>,
-    on_fault: OnFault,
+    on_invalid: OnInvalid,
     /// Of two items with one key in a batch: the later one wins, or is a fault.
     duplicates_win: bool,
     /// Text that is JSON is stored as JSON.
-    finds_documents: bool,
-    pending: Pending,
+    detects_documents: bool,
+    pending: PendingBatch,
     /// Where the batch that is being made begins, and where the last line ended.
-    from: u64,
+    batch_start: u64,
     offset: u64,
-    totals: Totals,
-    losses: Losses,
+    totals: ImportTotals,
+    losses: DataLosses,
     /// How much of the input file was read.
     read: Box<dyn Fn() -> u64 + Send>,
 }
 
-struct Pending {
+struct PendingBatch {
     items: EncodedItems,
     lines: Vec<u64>,
     /// The position of each key's item; none where the key's last line had expired. Such lines fill a batch as if they were still
@@ -94,7 +94,7 @@ struct Pending {
     hasher: blake3::Hasher,
 }
 
-impl Pending {
+impl PendingBatch {
     fn new() -> Self {
         let keys = HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX);
         Self {
@@ -109,39 +109,39 @@ impl Pending {
 
     /// Whether a line of so many bytes belongs into the next batch.
     fn is_full(&self, key: &Key, bytes: usize) -> bool {
-        let is_another = !self.keys.contains_key(key);
-        (is_another && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
+        let is_new_key = !self.keys.contains_key(key);
+        (is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
             || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
     }
 
     /// Takes note of a key's last line: what came before it in the batch has no effect.
-    fn note(&mut self, key: Key, at: Option<usize>) {
+    fn record_key(&mut self, key: Key, at: Option<usize>) {
         self.superseded.extend(self.keys.insert(key, at).flatten());
     }
 }
 
 /// A line as a source gives it.
-pub(super) struct Given<'a> {
+pub(super) struct SourceRecord<'a> {
     /// Its bytes in the input, line break included.
     pub(super) raw: &'a [u8],
     /// What it comes to.
-    pub(super) becomes: Becomes<'a>,
+    pub(super) parsed: ParsedLine<'a>,
     /// What an item had that is not kept.
-    pub(super) loses: Option<&'static str>,
+    pub(super) data_loss: Option<&'static str>,
 }
 
-impl<'a> Given<'a> {
+impl<'a> SourceRecord<'a> {
     /// An entry of a source that is not read as text: how many bytes it had there does not matter.
-    pub(super) fn entry(becomes: Becomes<'a>, loses: Option<&'static str>) -> Self {
-        let raw: &[u8] = match &becomes {
-            Becomes::Item { json, .. } => json,
+    pub(super) fn entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
+        let raw: &[u8] = match &parsed {
+            ParsedLine::Item { json, .. } => json,
             _ => b"?",
         };
-        Self { raw, becomes, loses }
+        Self { raw, parsed, data_loss }
     }
 }
 
-pub(super) enum Becomes<'a> {
+pub(super) enum ParsedLine<'a> {
     Item {
         key: Key,
         json: &'a [u8],
@@ -149,54 +149,54 @@ pub(super) enum Becomes<'a> {
     Expired {
         key: Key,
     },
-    Nothing,
+    Blank,
     /// It can't be stored, and can be mended: the import stops there, unless such are passed over.
-    Fault(String),
+    Invalid(String),
     /// It is of a kind that this store does not have: it is passed over in any case, and decides how the import ends.
-    Foreign(String),
+    Unsupported(String),
 }
 
 impl Batcher {
     pub(super) fn new(
-        to: Sender<Message>,
-        on_fault: OnFault,
+        sender: Sender<ReaderMessage>,
+        on_invalid: OnInvalid,
         duplicates_win: bool,
         read: Box<dyn Fn() -> u64 + Send>,
     ) -> Self {
         Self {
-            to,
+            sender,
             unit: "line",
             rows_before: 0,
             earlier_keys: None,
-            on_fault,
+            on_invalid,
             duplicates_win,
-            finds_documents: false,
-            pending: Pending::new(),
-            from: 0,
+            detects_documents: false,
+            pending: PendingBatch::new(),
+            batch_start: 0,
             offset: 0,
-            totals: Totals::default(),
-            losses: Losses::default(),
+            totals: ImportTotals::default(),
+            losses: DataLosses::default(),
             read,
         }
     }
 
     /// Goes on from a place that was reached before.
-    pub(super) fn resume(&mut self, offset: u64, totals: Totals) {
-        (self.from, self.offset, self.totals) = (offset, offset, totals);
+    pub(super) fn resume(&mut self, offset: u64, totals: ImportTotals) {
+        (self.batch_start, self.offset, self.totals) = (offset, offset, totals);
     }
 
     /// Text that is JSON is to be stored as JSON.
-    pub(super) const fn find_documents(&mut self) {
-        self.finds_documents = true;
+    pub(super) const fn detect_documents(&mut self) {
+        self.detects_documents = true;
     }
 
     /// The input consists of items, not of lines.
-    pub(super) const fn counts_items(&mut self) {
+    pub(super) const fn count_as_items(&mut self) {
         self.unit = "item";
     }
 
     /// The input consists of rows, which are numbered as a spreadsheet shows them.
-    pub(super) const fn counts_rows(&mut self, rows_before: u64) {
+    pub(super) const fn count_as_rows(&mut self, rows_before: u64) {
         (self.unit, self.rows_before) = ("row", rows_before);
     }
 
@@ -215,11 +215,11 @@ impl Batcher {
     }
 
     /// So many entries are missing in the input itself.
-    pub(super) fn miss(&mut self, entries: u64, reason: String) -> anyhow::Result<()> {
+    pub(super) fn report_missing(&mut self, entries: u64, reason: String) -> anyhow::Result<()> {
         self.totals.skipped += entries;
         // So that a batch tells of it.
-        self.pass(b"?");
-        self.send(Message::Fault { place: "the input".into(), reason })
+        self.advance(b"?");
+        self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
     }
 
     /// An entry that is taken next is reported for this reason too.
@@ -229,15 +229,15 @@ impl Batcher {
 
     /// Tells the user something.
     pub(super) fn note(&self, text: String) -> anyhow::Result<()> {
-        self.send(Message::Note(text))
+        self.send(ReaderMessage::Note(text))
     }
 
-    pub(super) fn stops_at_faults(&self) -> bool {
-        self.on_fault == OnFault::Stop
+    pub(super) fn stops_on_invalid(&self) -> bool {
+        self.on_invalid == OnInvalid::Stop
     }
 
     /// Takes note of bytes of a line that is too long to be held.
-    pub(super) fn pass(&mut self, raw: &[u8]) {
+    pub(super) fn advance(&mut self, raw: &[u8]) {
         self.pending.hasher.update(raw);
         self.offset += raw.len() as u64;
     }
@@ -248,25 +248,25 @@ impl Batcher {
     }
 
     /// Takes the next line.
-    pub(super) fn take(&mut self, given: Given<'_>) -> anyhow::Result<()> {
-        let mut becomes = given.becomes;
-        if let Becomes::Item { key, .. } = &becomes
+    pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
+        let mut parsed = record.parsed;
+        if let ParsedLine::Item { key, .. } = &parsed
             && !self.duplicates_win
             && self.pending.keys.contains_key(key)
         {
-            becomes = Becomes::Fault(format!(
+            parsed = ParsedLine::Invalid(format!(
                 "the key {key:?} occurs twice; an entry can be restored once"
             ));
         }
-        if let Becomes::Item { key, .. } | Becomes::Expired { key } = &becomes {
-            if self.pending.is_full(key, given.raw.len()) {
+        if let ParsedLine::Item { key, .. } | ParsedLine::Expired { key } = &parsed {
+            if self.pending.is_full(key, record.raw.len()) {
                 self.flush()?;
             }
-            self.pending.bytes += given.raw.len();
+            self.pending.bytes += record.raw.len();
         }
         let line = self.next_line();
-        match becomes {
-            Becomes::Fault(reason) if self.stops_at_faults() => {
+        match parsed {
+            ParsedLine::Invalid(reason) if self.stops_on_invalid() => {
                 // All before the bad line is stored, so that the rest can be imported from there.
                 self.flush()?;
                 anyhow::bail!(
@@ -274,17 +274,20 @@ impl Batcher {
                     self.unit
                 );
             }
-            Becomes::Fault(reason) | Becomes::Foreign(reason) => {
+            ParsedLine::Invalid(reason) | ParsedLine::Unsupported(reason) => {
                 self.totals.skipped += 1;
-                self.send(Message::Fault { place: format!("{} {line}", self.unit), reason })?;
+                self.send(ReaderMessage::Invalid {
+                    location: format!("{} {line}", self.unit),
+                    reason,
+                })?;
             }
-            Becomes::Expired { key } => {
+            ParsedLine::Expired { key } => {
                 self.totals.expired += 1;
-                self.pending.note(key, None);
+                self.pending.record_key(key, None);
             }
-            Becomes::Nothing => {}
-            Becomes::Item { key, json } => {
-                if let Some(kind) = given.loses {
+            ParsedLine::Blank => {}
+            ParsedLine::Item { key, json } => {
+                if let Some(kind) = record.data_loss {
                     self.losses.add(kind, &key);
                 }
                 if let Some(keys) = &mut self.earlier_keys
@@ -297,48 +300,49 @@ impl Batcher {
                     self.losses.add("replaced an earlier row with the same key", &key);
                 }
                 let at = self.pending.items.len();
-                self.pending.note(key, Some(at));
-                let document = if self.finds_documents { document_of(json) } else { None };
+                self.pending.record_key(key, Some(at));
+                let document =
+                    if self.detects_documents { convert_to_document(json) } else { None };
                 self.pending.items.push(document.as_deref().unwrap_or(json));
                 self.pending.lines.push(line);
                 self.totals.entries += 1;
             }
         }
         self.totals.lines += 1;
-        self.pass(given.raw);
+        self.advance(record.raw);
         Ok(())
     }
 
     /// Hands over what there is.
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
-        if self.offset == self.from {
+        if self.offset == self.batch_start {
             return Ok(());
         }
-        let Pending { mut items, mut lines, keys, mut superseded, hasher, .. } =
-            std::mem::replace(&mut self.pending, Pending::new());
+        let PendingBatch { mut items, mut lines, keys, mut superseded, hasher, .. } =
+            std::mem::replace(&mut self.pending, PendingBatch::new());
         if !superseded.is_empty() {
             superseded.sort_unstable();
-            let stays = |at: usize| superseded.binary_search(&at).is_err();
-            items = items.filter(stays);
+            let is_kept = |at: usize| superseded.binary_search(&at).is_err();
+            items = items.filter(is_kept);
             let mut at = 0;
             lines.retain(|_| {
                 at += 1;
-                stays(at - 1)
+                is_kept(at - 1)
             });
         }
         let hashes = keys.keys().map(hash).collect();
-        let stretch = Stretch {
-            from: self.from,
+        let range = InputRange {
+            from: self.batch_start,
             to: self.offset,
             blake3: hasher.finalize().to_hex().to_string(),
         };
-        self.from = self.offset;
-        self.send(Message::Batch(Box::new(Batch {
+        self.batch_start = self.offset;
+        self.send(ReaderMessage::ImportBatch(Box::new(ImportBatch {
             items,
             unit: self.unit,
             lines,
             keys: hashes,
-            stretch,
+            range,
             totals: self.totals,
             read: (self.read)(),
         })))
@@ -348,12 +352,12 @@ impl Batcher {
     pub(super) fn end(mut self, result: anyhow::Result<()>) {
         let result = result.and_then(|()| self.flush()).map(|()| self.totals);
         // Nobody is left to be told once the import was ended.
-        let _ = self.losses.sentences().try_for_each(|sentence| self.note(sentence));
-        let _ = self.send(Message::End(result));
+        let _ = self.losses.warnings().try_for_each(|sentence| self.note(sentence));
+        let _ = self.send(ReaderMessage::End(result));
     }
 
-    fn send(&self, message: Message) -> anyhow::Result<()> {
-        self.to.blocking_send(message).map_err(|_| Ended.into())
+    fn send(&self, message: ReaderMessage) -> anyhow::Result<()> {
+        self.sender.blocking_send(message).map_err(|_| ImportStopped.into())
     }
 }
 

@@ -14,7 +14,7 @@ struct Item<'a> {
 }
 
 /// An item whose value is the JSON that its text was; `None` where that stays a text.
-pub(super) fn document_of(item: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn convert_to_document(item: &[u8]) -> Option<Vec<u8>> {
     let Item { key, value, encoding, content_type, ttl } = serde_json::from_slice(item).ok()?;
     let document: &RawValue = serde_json::from_str(&value).ok()?;
     if encoding.is_some() || content_type.is_some() || document.get().starts_with('"') {
@@ -29,22 +29,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_that_is_json_becomes_it_digit_by_digit() {
-        let of = |item: &str| {
-            document_of(item.as_bytes()).map(|item| String::from_utf8(item).expect("UTF-8"))
+    fn json_string_is_converted_without_reformatting() {
+        let convert = |item: &str| {
+            convert_to_document(item.as_bytes()).map(|item| String::from_utf8(item).expect("UTF-8"))
         };
         assert_eq!(
-            of(r#"{"key":"a","value":"{\"b\":1.10}","ttl":5}"#).as_deref(),
+            convert(r#"{"key":"a","value":"{\"b\":1.10}","ttl":5}"#).as_deref(),
             Some(r#"{"key":"a","value":{"b":1.10},"ttl":5}"#)
         );
-        assert_eq!(of(r#"{"key":"a","value":"17"}"#).as_deref(), Some(r#"{"key":"a","value":17}"#));
+        assert_eq!(
+            convert(r#"{"key":"a","value":"17"}"#).as_deref(),
+            Some(r#"{"key":"a","value":17}"#)
+        );
         for text in [
             r#"{"key":"a","value":"Ada"}"#,
             r#"{"key":"a","value":"\"Ada\""}"#,
             r#"{"key":"a","value":"MTc=","encoding":"base64"}"#,
             r#"{"key":"a","value":17}"#,
         ] {
-            assert_eq!(of(text), None, "{text}");
+            assert_eq!(convert(text), None, "{text}");
         }
     }
 }

@@ -3,28 +3,28 @@
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio::sync::mpsc::Receiver;
 
-use super::{batcher::Message, state::Totals};
+use super::{batcher::ReaderMessage, state::ImportTotals};
 use crate::{
-    amount::{Amount, Total},
+    amount::{ProgressAmount, ProgressTotal},
     frontend::Frontend,
-    limits::IMPORT_FAULTS_SHOWN_MAX,
+    limits::IMPORT_ERRORS_SHOWN_MAX,
 };
 
 /// Takes the batches and forgets them.
 pub(super) async fn run(
-    mut source: Receiver<Message>,
+    mut source: Receiver<ReaderMessage>,
     frontend: &dyn Frontend,
-    total: Total,
-) -> anyhow::Result<Totals> {
-    let mut progress = frontend.start_progress(total, Amount::default());
-    let mut reached = Amount::default();
-    let mut faults = 0;
-    let mut result = Ok(Totals::default());
+    total: ProgressTotal,
+) -> anyhow::Result<ImportTotals> {
+    let mut progress = frontend.start_progress(total, ProgressAmount::default());
+    let mut processed = ProgressAmount::default();
+    let mut errors_shown = 0;
+    let mut result = Ok(ImportTotals::default());
     while let Some(message) = source.recv().await {
         match message {
-            Message::Batch(batch) => {
-                reached = Amount { entries: batch.totals.entries, bytes: batch.read };
-                progress.at(reached);
+            ReaderMessage::ImportBatch(batch) => {
+                processed = ProgressAmount { entries: batch.totals.entries, bytes: batch.read };
+                progress.at(processed);
                 // A large item is alone in its batch.
                 if batch.items.bytes() > VALUE_BYTES_MAX_DEFAULT {
                     let (line, bytes) =
@@ -36,21 +36,23 @@ pub(super) async fn run(
                     ));
                 }
             }
-            Message::Fault { place, reason } if faults < IMPORT_FAULTS_SHOWN_MAX => {
-                faults += 1;
+            ReaderMessage::Invalid { location: place, reason }
+                if errors_shown < IMPORT_ERRORS_SHOWN_MAX =>
+            {
+                errors_shown += 1;
                 progress.teller().say(&format!("{place}: {reason}"));
             }
-            Message::Fault { .. } => {}
-            Message::Note(text) => progress.teller().say(&text),
-            Message::End(ended) => result = ended,
+            ReaderMessage::Invalid { .. } => {}
+            ReaderMessage::Note(text) => progress.teller().say(&text),
+            ReaderMessage::End(ended) => result = ended,
         }
     }
-    progress.end(reached);
-    let totals @ Totals { skipped, .. } = result?;
-    if skipped > IMPORT_FAULTS_SHOWN_MAX {
+    progress.end(processed);
+    let totals @ ImportTotals { skipped, .. } = result?;
+    if skipped > IMPORT_ERRORS_SHOWN_MAX {
         progress
             .teller()
-            .say(&format!("{} more lines are wrong", skipped - IMPORT_FAULTS_SHOWN_MAX));
+            .say(&format!("{} more lines are wrong", skipped - IMPORT_ERRORS_SHOWN_MAX));
     }
     Ok(totals)
 }

@@ -5,8 +5,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 
 use super::{
-    batcher::{Batcher, Becomes, Given},
-    item::becomes,
+    batcher::{Batcher, ParsedLine, SourceRecord},
+    item::encode_item,
     json_reader::JsonReader,
     other_items::Consul,
 };
@@ -28,10 +28,10 @@ struct EtcdEntry {
 /// Gives every entry of an etcd's export to the batcher.
 pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
     // `count` is what the range has, whatever the answer was limited to.
-    let (mut is_answer, mut count, mut entries, mut has_values) = (false, 0, 0, false);
+    let (mut is_etcd_response, mut count, mut entries, mut has_values) = (false, 0, 0, false);
     json.open(b'{').context(NOT_ETCD)?;
-    while let Some(name) = json.next_member().context(NOT_ETCD)? {
-        is_answer |= matches!(name.as_str(), "header" | "kvs");
+    while let Some(name) = json.next_field().context(NOT_ETCD)? {
+        is_etcd_response |= matches!(name.as_str(), "header" | "kvs");
         if name != "kvs" {
             let value = json.value().context(NOT_ETCD)?;
             if name == "count" {
@@ -44,23 +44,28 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
             let EtcdEntry { key, value, lease } = parse(element, NOT_ETCD, batcher)?;
             entries += 1;
             has_values |= value.is_some();
-            take(decoded("key", &key), value.as_deref(), (lease != 0).then_some(LEASE), batcher)?;
+            push_entry(
+                decode_base64("key", &key),
+                value.as_deref(),
+                (lease != 0).then_some(LEASE),
+                batcher,
+            )?;
             // The first batch is full, and not sent yet.
-            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_at_faults()
+            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_on_invalid()
             {
-                lacks_values(batcher, entries)?;
+                handle_missing_values(batcher, entries)?;
             }
         }
     }
     json.end().context(NOT_ETCD)?;
     // An empty store gives an answer without entries.
-    ensure!(is_answer, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
+    ensure!(is_etcd_response, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
     if count > entries {
         let has = wording::entries(entries);
-        batcher.miss(count - entries, format!("it has {has}, and says that there are {count}: export without --limit and --count-only"))?;
+        batcher.report_missing(count - entries, format!("it has {has}, and says that there are {count}: export without --limit and --count-only"))?;
     }
     if entries > 0 && !has_values {
-        lacks_values(batcher, entries)?;
+        handle_missing_values(batcher, entries)?;
     }
     Ok(())
 }
@@ -70,16 +75,16 @@ pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
     json.open(b'[').context(NOT_CONSUL)?;
     while let Some(element) = json.next_element().context(NOT_CONSUL)? {
         let entry: Consul = parse(element, NOT_CONSUL, batcher)?;
-        let loses = entry.loses();
-        take(Ok(entry.key.into_bytes()), entry.value.as_deref(), loses, batcher)?;
+        let data_loss = entry.data_loss();
+        push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), data_loss, batcher)?;
     }
     json.end().context(NOT_CONSUL)
 }
 
 /// An etcd leaves out values that are empty, and `--keys-only` all of them. Stored as empty ones, they would replace what is there.
-fn lacks_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
+fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
     let entries = wording::entries(entries);
-    if batcher.stops_at_faults() {
+    if batcher.stops_on_invalid() {
         bail!(
             "the input has {entries} and no value: export without --keys-only, or store them as empty values with --skip-invalid"
         );
@@ -89,31 +94,31 @@ fn lacks_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
 
 fn parse<'a, E: Deserialize<'a>>(
     element: &'a str,
-    otherwise: &str,
+    context: &str,
     batcher: &mut Batcher,
 ) -> anyhow::Result<E> {
     serde_json::from_str(element).or_else(|error| {
         // What came before is whole, and is stored.
         batcher.flush()?;
-        bail!("item {}: {otherwise}: {error}", batcher.next_line())
+        bail!("item {}: {context}: {error}", batcher.next_line())
     })
 }
 
-fn take(
+fn push_entry(
     key: Result<Vec<u8>, String>,
     value: Option<&str>,
-    loses: Option<&'static str>,
+    data_loss: Option<&'static str>,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
-    let becomes = match key.and_then(|key| Ok((key, decoded("value", value.unwrap_or_default())?)))
-    {
-        Ok((key, value)) => becomes(&key, &value, None, &mut json),
-        Err(reason) => Becomes::Fault(reason),
-    };
-    batcher.take(Given::entry(becomes, loses))
+    let parsed =
+        match key.and_then(|key| Ok((key, decode_base64("value", value.unwrap_or_default())?))) {
+            Ok((key, value)) => encode_item(&key, &value, None, &mut json),
+            Err(reason) => ParsedLine::Invalid(reason),
+        };
+    batcher.push(SourceRecord::entry(parsed, data_loss))
 }
 
-fn decoded(name: &str, text: &str) -> Result<Vec<u8>, String> {
+fn decode_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {
     STANDARD.decode(text).map_err(|error| format!("the {name} is not base64: {error}"))
 }

@@ -15,9 +15,9 @@ use tempfile::SpooledTempFile;
 
 use crate::{
     compression::Compression,
-    files::cant_read,
+    files::read_error_message,
     limits::IMPORT_SPOOL_BYTES_MAX,
-    text_encoding::{Utf8Reader, utf_16},
+    text_encoding::{Utf8Reader, detect_utf_16},
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -36,7 +36,7 @@ pub(super) struct Input {
 }
 
 enum Reader {
-    File(BufReader<Counted<File>>),
+    File(BufReader<CountingReader<File>>),
     Stream(Box<dyn BufRead + Send>),
 }
 
@@ -47,30 +47,34 @@ impl Input {
         if path.as_os_str() == "-" {
             let mut stdin = BufReader::with_capacity(
                 BUFFER_BYTES,
-                Counted { inner: io::stdin(), read: Arc::clone(&read) },
+                CountingReader { inner: io::stdin(), read: Arc::clone(&read) },
             );
-            let compression = Compression::of_bytes(stdin.fill_buf().context("can't read stdin")?);
+            let compression =
+                Compression::from_magic_bytes(stdin.fill_buf().context("can't read stdin")?);
             let reader =
                 Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
             return Ok(Self { reader, path: None, bytes: None, read });
         }
-        let named = || cant_read(path);
+        let named = || read_error_message(path);
         let file = File::open(path).with_context(named)?;
         let metadata = file.metadata().with_context(named)?;
         ensure!(!metadata.is_dir(), "{} is a directory; name a file", path.display());
         let bytes = metadata.is_file().then_some(metadata.len());
         let mut file = BufReader::with_capacity(
             BUFFER_BYTES,
-            Counted { inner: file, read: Arc::clone(&read) },
+            CountingReader { inner: file, read: Arc::clone(&read) },
         );
         // A file that is compressed under another name is found by its first bytes.
-        let compression = match Compression::of_path(path) {
-            Compression::None => Compression::of_bytes(file.fill_buf().with_context(named)?),
+        let compression = match Compression::from_path(path) {
+            Compression::None => {
+                Compression::from_magic_bytes(file.fill_buf().with_context(named)?)
+            }
             named => named,
         };
         let reader = match compression {
             Compression::None
-                if bytes.is_some() && utf_16(file.fill_buf().with_context(named)?).is_none() =>
+                if bytes.is_some()
+                    && detect_utf_16(file.fill_buf().with_context(named)?).is_none() =>
             {
                 Reader::File(file)
             }
@@ -84,14 +88,14 @@ impl Input {
     /// Reads as far as `look` wants, before anything else was read. Afterwards the input is at its beginning again.
     pub(super) fn look_ahead<T>(
         &mut self,
-        look: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>,
+        inspect: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         if let Some(path) = &self.path {
-            return look(Self::open(path)?.reader());
+            return inspect(Self::open(path)?.reader());
         }
         let mut spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES);
         let tee = Tee { inner: self.reader(), spool: &mut spool, bytes: 0 };
-        let found = look(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
+        let found = inspect(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
         spool.rewind()?;
         let rest: Box<dyn BufRead + Send> =
             match std::mem::replace(&mut self.reader, Reader::Stream(Box::new(io::empty()))) {
@@ -142,8 +146,8 @@ impl Read for Tee<'_> {
                 "its first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a file"
             )));
         }
-        let kept = self.spool.write_all(out.get(..read).unwrap_or_default());
-        kept.map_err(|error| {
+        let written = self.spool.write_all(out.get(..read).unwrap_or_default());
+        written.map_err(|error| {
             io::Error::other(format!(
                 "a temporary file can't hold it ({error}); import it from a file, or set TMPDIR"
             ))
@@ -153,12 +157,12 @@ impl Read for Tee<'_> {
 }
 
 /// Counts the bytes that are read.
-struct Counted<R> {
+struct CountingReader<R> {
     inner: R,
     read: Arc<AtomicU64>,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(out)?;
         self.read.fetch_add(read as u64, Ordering::Relaxed);
@@ -166,7 +170,7 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-impl<R: Seek> Seek for Counted<R> {
+impl<R: Seek> Seek for CountingReader<R> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let at = self.inner.seek(to)?;
         self.read.store(at, Ordering::Relaxed);

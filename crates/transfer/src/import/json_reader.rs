@@ -4,8 +4,8 @@ use std::io::{self, BufRead};
 
 use serde_json::value::RawValue;
 
-use super::array::{Found, Items};
-use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::without_mark};
+use super::array::{ArrayScanner, ScanResult};
+use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JsonError {
@@ -26,8 +26,8 @@ pub(super) struct JsonReader<'r> {
 impl<'r> JsonReader<'r> {
     pub(super) fn new(reader: &'r mut dyn BufRead) -> Result<Self, JsonError> {
         let beginning = reader.fill_buf().map_err(JsonError::Read)?;
-        let mark = beginning.len() - without_mark(beginning).len();
-        reader.consume(mark);
+        let bom_len = beginning.len() - strip_bom(beginning).len();
+        reader.consume(bom_len);
         Ok(Self { reader, value: Vec::new(), line: 1, is_first: false })
     }
 
@@ -56,12 +56,12 @@ impl<'r> JsonReader<'r> {
     }
 
     /// The name of an object's next member, whose value is to be read then; `None` at its end.
-    pub(super) fn next_member(&mut self) -> Result<Option<String>, JsonError> {
+    pub(super) fn next_field(&mut self) -> Result<Option<String>, JsonError> {
         if !self.has_next(b'}')? {
             return Ok(None);
         }
         let name = serde_json::from_str(self.value()?)
-            .map_err(|_| self.fault("the name of a member is expected"))?;
+            .map_err(|_| self.syntax_error("the name of a member is expected"))?;
         self.expect(b':')?;
         Ok(Some(name))
     }
@@ -74,30 +74,31 @@ impl<'r> JsonReader<'r> {
     /// The next value, which is valid JSON.
     pub(super) fn value(&mut self) -> Result<&str, JsonError> {
         if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
-            return Err(self.fault("a value is expected"));
+            return Err(self.syntax_error("a value is expected"));
         }
         self.value.clear();
-        let mut items = Items::default();
+        let mut scanner = ArrayScanner::default();
         loop {
-            let part = self.reader.fill_buf().map_err(JsonError::Read)?;
-            if part.is_empty() {
-                return Err(self.fault(CUT_OFF));
+            let chunk = self.reader.fill_buf().map_err(JsonError::Read)?;
+            if chunk.is_empty() {
+                return Err(self.syntax_error(TRUNCATED));
             }
-            let found = items.find(part);
-            let (Found::Part(bytes) | Found::Item(bytes) | Found::End(bytes)) = found;
+            let found = scanner.scan(chunk);
+            let (ScanResult::Incomplete(bytes) | ScanResult::Item(bytes) | ScanResult::End(bytes)) =
+                found;
             if self.value.len() + bytes > IMPORT_LINE_BYTES_MAX {
-                return Err(self.fault(&format!("a value is longer than {IMPORT_LINE_BYTES_MAX} bytes, more than an import takes")));
+                return Err(self.syntax_error(&format!("a value is longer than {IMPORT_LINE_BYTES_MAX} bytes, more than an import takes")));
             }
-            self.value.extend_from_slice(part.get(..bytes).unwrap_or_default());
+            self.value.extend_from_slice(chunk.get(..bytes).unwrap_or_default());
             self.reader.consume(bytes);
-            if !matches!(found, Found::Part(_)) {
+            if !matches!(found, ScanResult::Incomplete(_)) {
                 break;
             }
         }
         let first_line = self.line;
         self.line += memchr::memchr_iter(b'\n', &self.value).count() as u64;
         let text = str::from_utf8(&self.value)
-            .map_err(|_| self.fault("it is not UTF-8; save the file as UTF-8"))?;
+            .map_err(|_| self.syntax_error("it is not UTF-8; save the file as UTF-8"))?;
         serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
             JsonError::Syntax {
                 line: first_line + error.line().saturating_sub(1) as u64,
@@ -108,7 +109,11 @@ impl<'r> JsonReader<'r> {
 
     /// Refuses anything that follows.
     pub(super) fn end(&mut self) -> Result<(), JsonError> {
-        if self.peek()?.is_some() { Err(self.fault("more follows after its end")) } else { Ok(()) }
+        if self.peek()?.is_some() {
+            Err(self.syntax_error("more follows after its end"))
+        } else {
+            Ok(())
+        }
     }
 
     fn has_next(&mut self, closing: u8) -> Result<bool, JsonError> {
@@ -123,20 +128,20 @@ impl<'r> JsonReader<'r> {
         Ok(true)
     }
 
-    fn expect(&mut self, wanted: u8) -> Result<(), JsonError> {
+    fn expect(&mut self, expected: u8) -> Result<(), JsonError> {
         match self.peek()? {
-            Some(byte) if byte == wanted => {
+            Some(byte) if byte == expected => {
                 self.reader.consume(1);
                 Ok(())
             }
-            Some(_) => Err(self.fault(&format!("`{}` is expected", char::from(wanted)))),
-            None => Err(self.fault(CUT_OFF)),
+            Some(_) => Err(self.syntax_error(&format!("`{}` is expected", char::from(expected)))),
+            None => Err(self.syntax_error(TRUNCATED)),
         }
     }
 
-    fn fault(&self, reason: &str) -> JsonError {
+    fn syntax_error(&self, reason: &str) -> JsonError {
         JsonError::Syntax { line: self.line, reason: reason.to_owned() }
     }
 }
 
-const CUT_OFF: &str = "unexpected EOF: the input may be cut off";
+const TRUNCATED: &str = "unexpected EOF: the input may be cut off";

@@ -4,13 +4,13 @@ use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
 
 use super::{
-    batcher::{Batcher, Becomes, Given},
+    batcher::{Batcher, ParsedLine, SourceRecord},
     input::Input,
-    losses::{EXPIRES_EARLIER, LATER_MEMBERS},
-    other_items::{Refused, Translated, translate},
-    parts::{Got, Parts},
+    losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
+    other_items::{TranslateError, Translated, translate},
+    record_splitter::{RecordSplitter, SplitResult},
 };
-use crate::{json::Members, limits::IMPORT_LINE_BYTES_MAX};
+use crate::{json::RawFields, limits::IMPORT_LINE_BYTES_MAX};
 
 /// Gives every line or item to the batcher.
 ///
@@ -21,87 +21,89 @@ pub(super) fn read(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
-    let mut parts = Parts::new(input.reader());
+    let mut splitter = RecordSplitter::new(input.reader());
     loop {
         json.clear();
-        json.shrink_to(JSON_KEPT_BYTES);
-        let got = parts.next(batcher).with_context(|| {
+        json.shrink_to(JSON_BUFFER_RETAINED_BYTES);
+        let split = splitter.next(batcher).with_context(|| {
             format!("{} {}: the input can't be read", batcher.unit(), batcher.next_line())
         });
-        let (becomes, loses) = match got {
-            Ok(Got::End) => return Ok(()),
-            Ok(Got::Part) => becomes(parts.text(), lines(), &mut json),
-            Ok(Got::LastLine) => match becomes(parts.text(), lines(), &mut json) {
-                (Becomes::Fault(reason), _) => (
-                    Becomes::Fault(format!(
+        let (parsed, data_loss) = match split {
+            Ok(SplitResult::End) => return Ok(()),
+            Ok(SplitResult::Record) => parse_line(splitter.text(), lines(), &mut json),
+            Ok(SplitResult::LastLine) => match parse_line(splitter.text(), lines(), &mut json) {
+                (ParsedLine::Invalid(reason), _) => (
+                    ParsedLine::Invalid(format!(
                         "{reason}; it is the last line and has no line break: the input may be cut off"
                     )),
                     None,
                 ),
-                whole => whole,
+                valid => valid,
             },
-            Ok(Got::TooLong) => (Becomes::Fault(too_long()), None),
-            Ok(Got::CutOff) => {
-                (Becomes::Fault("the input ends within the array: it may be cut off".into()), None)
-            }
+            Ok(SplitResult::TooLong) => (ParsedLine::Invalid(too_long()), None),
+            Ok(SplitResult::Truncated) => (
+                ParsedLine::Invalid("the input ends within the array: it may be cut off".into()),
+                None,
+            ),
             Err(error) => {
                 // What came before is whole, and is stored.
                 batcher.flush()?;
                 return Err(error);
             }
         };
-        batcher.take(Given { raw: parts.raw(), becomes, loses })?;
+        batcher.push(SourceRecord { raw: splitter.raw(), parsed, data_loss })?;
     }
 }
 
 /// A buffer that grew beyond this for one long item is let go after it.
-const JSON_KEPT_BYTES: usize = 1 << 20;
+const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
 /// What a text comes to that is an item of ours, or of a program that is known.
-pub(super) fn becomes<'a>(
+pub(super) fn parse_line<'a>(
     line: &[u8],
     lines: Lines,
     json: &'a mut Vec<u8>,
-) -> (Becomes<'a>, Option<&'static str>) {
+) -> (ParsedLine<'a>, Option<&'static str>) {
     json.clear();
     let text = line.trim_ascii();
     if text.is_empty() {
-        return (Becomes::Nothing, None);
+        return (ParsedLine::Blank, None);
     }
     match ImportLine::parse(text, lines) {
-        Ok(item) if item.has_expired => (Becomes::Expired { key: item.key }, None),
+        Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
         Ok(item) => {
             item.write_to(json);
-            let loses = item
+            let data_loss = item
                 .expires_earlier
-                .then_some(EXPIRES_EARLIER)
-                .or_else(|| item.has_later_members.then_some(LATER_MEMBERS));
-            (Becomes::Item { key: item.key, json }, loses)
+                .then_some(TTL_CLAMPED)
+                .or_else(|| item.has_later_members.then_some(UNKNOWN_FIELDS));
+            (ParsedLine::Item { key: item.key, json }, data_loss)
         }
-        Err(error) => {
-            match str::from_utf8(text).map_err(|_| Refused::Unknown).and_then(translate) {
-                Ok(Translated { item, loses }) => match ImportLine::parse(item.as_bytes(), lines) {
-                    Ok(item) if item.has_expired => (Becomes::Expired { key: item.key }, None),
-                    Ok(item) => {
-                        item.write_to(json);
-                        (
-                            Becomes::Item { key: item.key, json },
-                            loses.or_else(|| item.expires_earlier.then_some(EXPIRES_EARLIER)),
-                        )
-                    }
-                    Err(error) => (Becomes::Fault(error.to_string()), None),
-                },
-                Err(Refused::Unknown) if is_row(text) => (
-                    Becomes::Fault(format!(
-                        "{error}; to make a document of each row, name the member with the key, as in --key id"
-                    )),
-                    None,
-                ),
-                Err(Refused::Unknown) => (Becomes::Fault(error.to_string()), None),
-                Err(Refused::Foreign(reason)) => (Becomes::Foreign(reason), None),
-                Err(Refused::Fault(reason)) => (Becomes::Fault(reason), None),
-            }
-        }
+        Err(error) => match str::from_utf8(text)
+            .map_err(|_| TranslateError::UnknownFormat)
+            .and_then(translate)
+        {
+            Ok(Translated { item, data_loss }) => match ImportLine::parse(item.as_bytes(), lines) {
+                Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
+                Ok(item) => {
+                    item.write_to(json);
+                    (
+                        ParsedLine::Item { key: item.key, json },
+                        data_loss.or_else(|| item.expires_earlier.then_some(TTL_CLAMPED)),
+                    )
+                }
+                Err(error) => (ParsedLine::Invalid(error.to_string()), None),
+            },
+            Err(TranslateError::UnknownFormat) if is_row(text) => (
+                ParsedLine::Invalid(format!(
+                    "{error}; to make a document of each row, name the member with the key, as in --key id"
+                )),
+                None,
+            ),
+            Err(TranslateError::UnknownFormat) => (ParsedLine::Invalid(error.to_string()), None),
+            Err(TranslateError::Unsupported(reason)) => (ParsedLine::Unsupported(reason), None),
+            Err(TranslateError::Invalid(reason)) => (ParsedLine::Invalid(reason), None),
+        },
     }
 }
 
@@ -109,8 +111,8 @@ pub(super) fn becomes<'a>(
 fn is_row(text: &[u8]) -> bool {
     str::from_utf8(text)
         .ok()
-        .and_then(Members::of)
-        .is_some_and(|members| members.get("key").or(members.get("value")).is_none())
+        .and_then(RawFields::parse)
+        .is_some_and(|fields| fields.get("key").or(fields.get("value")).is_none())
 }
 
 fn too_long() -> String {

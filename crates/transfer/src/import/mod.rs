@@ -1,29 +1,30 @@
 //! `kvstore import`: entries from a file or stdin, in batches, with memory for a few of them.
 //!
-//! A thread reads the input and makes batches (`batcher.rs`) while others are being sent (`pump.rs`); what is certainly stored is kept
-//! in a small file (`state.rs`), so that an import that broke off can go on.
+//! A thread reads the input and makes batches (`batcher.rs`) while others are being sent
+//! (`batch_sender.rs`); what is certainly stored is kept in a small file (`state.rs`), so that an
+//! import that broke off can go on.
 
 mod array;
+mod batch_sender;
 mod batcher;
+mod detect;
 mod documents;
 mod dry_run;
 mod foreign;
 mod input;
 mod item;
 mod json_reader;
+mod key_display;
 mod lines;
 mod losses;
 mod objects;
 mod other_items;
 mod outline;
-mod parts;
-mod pump;
-mod recognise;
+mod record_splitter;
 mod redis;
 mod redis_connection;
 mod row_options;
 mod send;
-mod shown_key;
 mod state;
 mod table;
 
@@ -42,21 +43,22 @@ use kvstore_storage::{Clock, SystemClock};
 use tokio::sync::mpsc;
 
 use self::{
-    batcher::{Batcher, Message, OnFault},
+    batch_sender::BatchSender,
+    batcher::{Batcher, OnInvalid, ReaderMessage},
+    detect::{DetectedFormat, detect_format},
     input::Input,
     json_reader::{JsonError, JsonReader},
-    pump::Pump,
-    recognise::{Form, form_of},
     state::ImportState,
 };
 pub use self::{
-    pump::Ending, recognise::Format, row_options::RowOptions, send::BatchError, state::Totals,
+    batch_sender::ImportOutcome, detect::Format, row_options::RowOptions, send::BatchError,
+    state::ImportTotals,
 };
 use crate::{
-    amount::{Amount, Total},
+    amount::{ProgressAmount, ProgressTotal},
     frontend::Frontend,
     resume_file::ResumeFile,
-    retry::Outage,
+    retry::OutageTracker,
 };
 
 /// The options of an import. Call [`Import::open`] first, then [`Import::run`] or [`Import::dry_run`].
@@ -86,13 +88,13 @@ pub struct Import {
 }
 
 /// An input that has been opened and whose format is known.
-pub struct OpenedSource(Source);
+pub struct OpenedSource(ImportSource);
 
 /// The result of an import that started sending.
 pub struct Imported {
-    pub ending: anyhow::Result<Ending>,
+    pub outcome: anyhow::Result<ImportOutcome>,
     /// The totals up to the last batch that is known to be stored.
-    pub reached: Totals,
+    pub reached: ImportTotals,
     /// Whether a state file exists from which the import can be resumed.
     pub can_resume: bool,
 }
@@ -119,12 +121,12 @@ impl Import {
         &self,
         OpenedSource(source): OpenedSource,
         frontend: &dyn Frontend,
-    ) -> anyhow::Result<Totals> {
+    ) -> anyhow::Result<ImportTotals> {
         let (read, total) = (source.read(), source.total());
-        let (to, from) = mpsc::channel(2);
-        let batcher = self.batcher(to, OnFault::Skip, &read);
+        let (sender, receiver) = mpsc::channel(2);
+        let batcher = self.batcher(sender, OnInvalid::Skip, &read);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
-        dry_run::run(from, frontend, total).await
+        dry_run::run(receiver, frontend, total).await
     }
 
     /// Sends the input to the server.
@@ -138,55 +140,58 @@ impl Import {
         frontend: &dyn Frontend,
     ) -> anyhow::Result<Imported> {
         let (read, total) = (source.read(), source.total());
-        let (to, from) = mpsc::channel(2);
-        let mut file = self.state_file(source.is_resumable() && matches!(total, Total::Bytes(_)));
-        let (state, resumed) = self.begin(client.url(), file.as_ref())?;
-        if let Source::Input(input, _) = &mut source {
-            state.find_place(input)?;
+        let (sender, receiver) = mpsc::channel(2);
+        let mut file =
+            self.state_file(source.is_resumable() && matches!(total, ProgressTotal::Bytes(_)));
+        let (state, resumed) = self.initial_state(client.url(), file.as_ref())?;
+        if let ImportSource::Input(input, _) = &mut source {
+            state.seek_to_offset(input)?;
         }
-        let on_fault = if self.skip_invalid { OnFault::Skip } else { OnFault::Stop };
+        let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Stop };
         let before =
-            Amount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
+            ProgressAmount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
         let progress = frontend.start_progress(total, before);
         if resumed {
-            progress.teller().say(&format!("going on after line {}", state.read().lines));
+            progress.teller().say(&format!("going on after line {}", state.input_totals().lines));
         } else if self.resume {
             progress.teller().say("no import of this input broke off: beginning at its start");
         } else if file.as_ref().is_some_and(|file| matches!(ImportState::load(file), Ok(Some(_)))) {
             progress.teller().say("an import of this input broke off earlier; this one begins at its start (--resume would have gone on)");
         }
-        if let Some(beside) = file.as_ref().filter(|_| self.state.is_none())
-            && let Err(error) = state.save(beside)
+        if let Some(default_state_file) = file.as_ref().filter(|_| self.state.is_none())
+            && let Err(error) = state.save(default_state_file)
         {
             progress
                 .teller()
                 .say(&format!("{error:#}; until then an import that breaks off begins again"));
             file = None;
         }
-        let mut batcher = self.batcher(to, on_fault, &read);
-        batcher.resume(state.offset(), state.read());
-        let (outage, client) = Outage::new(client, self.retry_for, progress.teller());
-        let mut pump = Pump::new(client, outage, on_fault, state, file.clone(), progress);
+        let mut batcher = self.batcher(sender, on_invalid, &read);
+        batcher.resume(state.offset(), state.input_totals());
+        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.teller());
+        let mut batch_sender =
+            BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
-        let ending = pump.run(from, frontend).await;
-        if let Some(file) = file.take_if(|_| !resumed && pump.has_sent_nothing()) {
+        let outcome = batch_sender.run(receiver, frontend).await;
+        if let Some(file) = file.take_if(|_| !resumed && batch_sender.has_sent_nothing()) {
             file.remove();
         }
-        if let Some(file) = file.take_if(|_| matches!(ending, Ok(Ending::Done(_)))) {
+        if let Some(file) = file.take_if(|_| matches!(outcome, Ok(ImportOutcome::Done(_)))) {
             file.remove();
         }
-        Ok(Imported { ending, reached: pump.totals(), can_resume: file.is_some() })
+        Ok(Imported { outcome, reached: batch_sender.totals(), can_resume: file.is_some() })
     }
 
     fn batcher(
         &self,
-        to: mpsc::Sender<Message>,
-        on_fault: OnFault,
+        sender: mpsc::Sender<ReaderMessage>,
+        on_invalid: OnInvalid,
         read: &Arc<AtomicU64>,
     ) -> Batcher {
-        let mut batcher = Batcher::new(to, on_fault, !self.with_metadata, reading(read));
+        let mut batcher =
+            Batcher::new(sender, on_invalid, !self.with_metadata, bytes_read_getter(read));
         if self.finds_documents {
-            batcher.find_documents();
+            batcher.detect_documents();
         }
         batcher
     }
@@ -195,36 +200,38 @@ impl Import {
     fn state_file(&self, is_resumable_file: bool) -> Option<ResumeFile> {
         match (&self.state, &self.file) {
             (Some(path), _) => Some(ResumeFile::at(path.clone())),
-            (None, Some(file)) if is_resumable_file => Some(state::beside(file)),
+            (None, Some(file)) if is_resumable_file => Some(state::default_state_file(file)),
             _ => None,
         }
     }
 
-    fn source(&self) -> anyhow::Result<Source> {
+    fn source(&self) -> anyhow::Result<ImportSource> {
         match (&self.from_redis, &self.file) {
             (Some(url), _) => {
                 // Its connection blocks, which is not done on a thread that runs async code.
                 let (url, ca_file) = (url.clone(), self.ca_file.clone());
-                let connecting =
-                    std::thread::spawn(move || redis::Source::connect(&url, ca_file.as_deref()));
+                let connecting = std::thread::spawn(move || {
+                    redis::RedisSource::connect(&url, ca_file.as_deref())
+                });
                 let redis = connecting
                     .join()
                     .map_err(|_| anyhow!("the thread that connects panicked"))??;
-                Ok(Source::Redis(Box::new(redis)))
+                Ok(ImportSource::Redis(Box::new(redis)))
             }
             (None, Some(file)) => {
                 let mut input = Input::open(file)?;
-                let form = form_of(&mut input, file, self.format, &self.rows).map_err(|error| {
-                    anyhow!("{error:#}; nothing is stored; importing again is safe")
-                })?;
-                Ok(Source::Input(Box::new(input), form))
+                let format =
+                    detect_format(&mut input, file, self.format, &self.rows).map_err(|error| {
+                        anyhow!("{error:#}; nothing is stored; importing again is safe")
+                    })?;
+                Ok(ImportSource::Input(Box::new(input), format))
             }
             (None, None) => Err(anyhow!("name a file, `-` for stdin, or --from-redis URL")),
         }
     }
 
     /// The state to begin with, and whether it is one that an earlier import left.
-    fn begin(
+    fn initial_state(
         &self,
         server: &str,
         file: Option<&ResumeFile>,
@@ -245,30 +252,31 @@ impl Import {
     }
 }
 
-fn reading(read: &Arc<AtomicU64>) -> Box<dyn Fn() -> u64 + Send> {
+fn bytes_read_getter(read: &Arc<AtomicU64>) -> Box<dyn Fn() -> u64 + Send> {
     let read = Arc::clone(read);
     Box::new(move || read.load(Ordering::Relaxed))
 }
 
 /// Where entries come from.
-enum Source {
-    Input(Box<Input>, Form),
-    Redis(Box<redis::Source>),
+enum ImportSource {
+    Input(Box<Input>, DetectedFormat),
+    Redis(Box<redis::RedisSource>),
 }
 
-impl Source {
+impl ImportSource {
     /// Whether an import of it can go on where it broke off.
     const fn is_resumable(&self) -> bool {
-        matches!(self, Self::Input(_, Form::Lines))
+        matches!(self, Self::Input(_, DetectedFormat::Lines))
     }
 
     /// How much there is, where that is known.
-    fn total(&self) -> Total {
+    fn total(&self) -> ProgressTotal {
         match self {
-            Self::Input(input, _) => input.bytes.map_or(Total::Unknown, Total::Bytes),
-            Self::Redis(redis) => redis.keys.map_or(Total::Unknown, |about| Total::Keys {
-                about,
-                seen: Arc::clone(&redis.seen),
+            Self::Input(input, _) => {
+                input.bytes.map_or(ProgressTotal::Unknown, ProgressTotal::Bytes)
+            }
+            Self::Redis(redis) => redis.keys.map_or(ProgressTotal::Unknown, |about| {
+                ProgressTotal::Keys { estimate: about, seen: Arc::clone(&redis.seen) }
             }),
         }
     }
@@ -288,13 +296,15 @@ impl Source {
         mut batcher: Batcher,
     ) -> anyhow::Result<()> {
         if !self.is_resumable() {
-            batcher.counts_items();
+            batcher.count_as_items();
         }
         let clock = SystemClock::default();
         let lines = move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
         let read = move || {
             let result = match &mut self {
-                Self::Input(input, form) => read_input(input, form, &rows, &lines, &mut batcher),
+                Self::Input(input, format) => {
+                    read_input(input, format, &rows, &lines, &mut batcher)
+                }
                 Self::Redis(redis) => redis.read(&mut batcher),
             };
             batcher.end(result);
@@ -309,23 +319,29 @@ impl Source {
 
 fn read_input(
     input: &mut Input,
-    form: &Form,
+    format: &DetectedFormat,
     rows: &RowOptions,
     lines: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
-    let result = match form {
-        Form::Lines => return lines::read(input, lines, batcher),
-        Form::Table(header) => return table::read(input.reader(), header, rows, lines, batcher),
-        Form::IndentedItems => {
+    let result = match format {
+        DetectedFormat::Lines => return lines::read(input, lines, batcher),
+        DetectedFormat::Csv(header) => {
+            return table::read(input.reader(), header, rows, lines, batcher);
+        }
+        DetectedFormat::IndentedItems => {
             objects::read_indented(&mut JsonReader::new(input.reader())?, lines, batcher)
         }
-        Form::Rows(source) => {
+        DetectedFormat::Rows(source) => {
             objects::read_rows(&mut JsonReader::new(input.reader())?, source, lines, batcher)
         }
-        Form::Map => objects::read_map(&mut JsonReader::new(input.reader())?, lines, batcher),
-        Form::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
-        Form::Consul => foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher),
+        DetectedFormat::Map => {
+            objects::read_map(&mut JsonReader::new(input.reader())?, lines, batcher)
+        }
+        DetectedFormat::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
+        DetectedFormat::Consul => {
+            foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher)
+        }
     };
     if result.as_ref().is_err_and(anyhow::Error::is::<JsonError>) {
         // What came before is whole, and is stored.

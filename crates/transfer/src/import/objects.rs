@@ -3,12 +3,12 @@
 use kvstore_client::Lines;
 
 use super::{
-    batcher::{Batcher, Becomes, Given},
+    batcher::{Batcher, ParsedLine, SourceRecord},
     json_reader::JsonReader,
-    lines::becomes,
+    lines::parse_line,
 };
 use crate::{
-    json::{self, Members},
+    json::{self, RawFields},
     table::number::is_number,
 };
 
@@ -19,8 +19,8 @@ pub(super) fn read_map(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     json.open(b'{')?;
-    while let Some(key) = json.next_member()? {
-        take(Ok(item(&key, json.value()?)), lines(), batcher)?;
+    while let Some(key) = json.next_field()? {
+        push_item(Ok(item(&key, json.value()?)), lines(), batcher)?;
     }
     Ok(json.end()?)
 }
@@ -32,7 +32,7 @@ pub(super) fn read_indented(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     while json.peek()?.is_some() {
-        take(Ok(json::on_one_line(json.value()?)), lines(), batcher)?;
+        push_item(Ok(json::on_one_line(json.value()?)), lines(), batcher)?;
     }
     Ok(())
 }
@@ -43,7 +43,7 @@ pub(super) struct RowSource {
     pub(super) key: String,
     pub(super) prefix: String,
     /// The member that holds the rows, where the input is pages of an API.
-    pub(super) within: Option<String>,
+    pub(super) rows_field: Option<String>,
 }
 
 /// Gives every row to the batcher, whole. Rows follow each other, or are in arrays or pages that do.
@@ -54,25 +54,25 @@ pub(super) fn read_rows(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     batcher.report_repeated_keys();
-    let mut take_next = |json: &mut JsonReader<'_>| {
+    let mut read_next = |json: &mut JsonReader<'_>| {
         if json.peek()? != Some(b'[') {
-            return take(source.item(json.value()?), lines(), batcher);
+            return push_item(source.item(json.value()?), lines(), batcher);
         }
         json.open(b'[')?;
         while let Some(row) = json.next_element()? {
-            take(source.item(row), lines(), batcher)?;
+            push_item(source.item(row), lines(), batcher)?;
         }
         Ok(())
     };
     while json.peek()?.is_some() {
-        let Some(within) = &source.within else {
-            take_next(json)?;
+        let Some(rows_field) = &source.rows_field else {
+            read_next(json)?;
             continue;
         };
         json.open(b'{')?;
-        while let Some(name) = json.next_member()? {
-            if name == *within {
-                take_next(json)?;
+        while let Some(name) = json.next_field()? {
+            if name == *rows_field {
+                read_next(json)?;
             } else {
                 json.value()?;
             }
@@ -94,7 +94,7 @@ pub(super) fn path(key: &str) -> Vec<String> {
 impl RowSource {
     fn item(&self, row: &str) -> Result<String, String> {
         let name = &self.key;
-        let key = path(name).iter().try_fold(row, |json, name| Members::of(json)?.get(name));
+        let key = path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
         let key = key.ok_or_else(|| format!("the row has no member {name:?}"))?;
         let key = if is_number(key) {
             Some(key.to_owned())
@@ -115,11 +115,15 @@ fn item(key: &str, value: &str) -> String {
     format!("{{\"key\":{},\"value\":{value}}}", json::string(key))
 }
 
-fn take(item: Result<String, String>, lines: Lines, batcher: &mut Batcher) -> anyhow::Result<()> {
+fn push_item(
+    item: Result<String, String>,
+    lines: Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
     let mut json = Vec::new();
-    let (given, loses) = match item {
-        Ok(item) => becomes(item.as_bytes(), lines, &mut json),
-        Err(reason) => (Becomes::Fault(reason), None),
+    let (parsed, data_loss) = match item {
+        Ok(item) => parse_line(item.as_bytes(), lines, &mut json),
+        Err(reason) => (ParsedLine::Invalid(reason), None),
     };
-    batcher.take(Given::entry(given, loses))
+    batcher.push(SourceRecord::entry(parsed, data_loss))
 }

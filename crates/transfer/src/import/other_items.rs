@@ -15,27 +15,27 @@ pub(super) struct Translated {
     /// The same as an item of ours.
     pub(super) item: String,
     /// What it had that is not kept.
-    pub(super) loses: Option<&'static str>,
+    pub(super) data_loss: Option<&'static str>,
 }
 
 /// Why there is none.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Refused {
+pub(super) enum TranslateError {
     /// It is no such item.
-    Unknown,
+    UnknownFormat,
     /// It is of a kind that this store does not have.
-    Foreign(String),
-    Fault(String),
+    Unsupported(String),
+    Invalid(String),
 }
 
-enum Item<'a> {
+enum ForeignItem<'a> {
     Deno(Deno<'a>),
     RedisDump(RedisDump<'a>),
     Consul(Consul),
     Cloudflare(Cloudflare<'a>),
 }
 
-impl<'a> Item<'a> {
+impl<'a> ForeignItem<'a> {
     /// The first form that fits. No two have the same members.
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
@@ -77,12 +77,12 @@ pub(super) struct Consul {
 
 impl Consul {
     /// What it has that is not kept.
-    pub(super) fn loses(&self) -> Option<&'static str> {
-        let is_elsewhere = [&self.namespace, &self.partition]
+    pub(super) fn data_loss(&self) -> Option<&'static str> {
+        let is_non_default_scope = [&self.namespace, &self.partition]
             .into_iter()
             .flatten()
             .any(|name| !matches!(name.as_str(), "" | "default"));
-        is_elsewhere.then_some(KEYS_MEET).or_else(|| {
+        is_non_default_scope.then_some(KEY_COLLISION).or_else(|| {
             self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which are not kept")
         })
     }
@@ -106,16 +106,16 @@ struct RedisDump<'a> {
 #[serde(deny_unknown_fields)]
 struct Deno<'a> {
     #[serde(borrow)]
-    key: Vec<Typed<'a>>,
+    key: Vec<DenoValue<'a>>,
     #[serde(borrow)]
-    value: Typed<'a>,
+    value: DenoValue<'a>,
     #[serde(rename = "versionstamp")]
     _versionstamp: Option<String>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Typed<'a> {
+struct DenoValue<'a> {
     r#type: String,
     /// `undefined` has none.
     #[serde(borrow)]
@@ -123,13 +123,13 @@ struct Typed<'a> {
 }
 
 /// Told where two keys of the other store may have become one.
-const KEYS_MEET: &str =
+const KEY_COLLISION: &str =
     "had a key that this store does not tell from others: of such entries the last one counts";
 
 /// An item of another program as one of ours.
-pub(super) fn translate(text: &str) -> Result<Translated, Refused> {
-    match Item::parse(text).ok_or(Refused::Unknown)? {
-        Item::Cloudflare(Cloudflare {
+pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
+    match ForeignItem::parse(text).ok_or(TranslateError::UnknownFormat)? {
+        ForeignItem::Cloudflare(Cloudflare {
             key,
             value,
             expiration,
@@ -148,65 +148,65 @@ pub(super) fn translate(text: &str) -> Result<Translated, Refused> {
                 item.insert("ttl".into(), seconds.into());
             } else if let Some(seconds) = expiration {
                 let at = jiff::Timestamp::from_second(seconds)
-                    .map_err(|error| Refused::Fault(format!("expiration: {error}")))?;
+                    .map_err(|error| TranslateError::Invalid(format!("expiration: {error}")))?;
                 item.insert("expires_at".into(), at.to_string().into());
             }
-            let loses = metadata
+            let data_loss = metadata
                 .is_some_and(|metadata| metadata.get() != "null")
                 .then_some("had metadata, which is not kept");
-            Ok(Translated { item: Value::Object(item).to_string(), loses })
+            Ok(Translated { item: Value::Object(item).to_string(), data_loss })
         }
-        Item::Consul(entry) => {
+        ForeignItem::Consul(entry) => {
             let item = json!({ "key": entry.key, "value": entry.value.as_deref().unwrap_or_default(), "encoding": "base64" });
-            Ok(Translated { item: item.to_string(), loses: entry.loses() })
+            Ok(Translated { item: item.to_string(), data_loss: entry.data_loss() })
         }
-        Item::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
+        ForeignItem::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
             if r#type != "string" {
-                return Err(Refused::Foreign(format!(
+                return Err(TranslateError::Unsupported(format!(
                     "the key {key:?} is a {type} of Redis, and only strings are imported"
                 )));
             }
             let text: String = serde_json::from_str(value.get())
-                .map_err(|error| Refused::Fault(format!("the value: {error}")))?;
+                .map_err(|error| TranslateError::Invalid(format!("the value: {error}")))?;
             let mut item = json!({ "key": key, "value": text });
             if let (Ok(seconds @ 1..), Some(item)) = (u64::try_from(ttl), item.as_object_mut()) {
                 item.insert("ttl".into(), seconds.into());
             }
-            Ok(Translated { item: item.to_string(), loses: (db > 0).then_some(KEYS_MEET) })
+            Ok(Translated { item: item.to_string(), data_loss: (db > 0).then_some(KEY_COLLISION) })
         }
-        Item::Deno(Deno { key, value, .. }) => {
-            let parts = key.iter().map(Typed::text).collect::<Result<Vec<_>, _>>()?;
-            let is_alone = key
+        ForeignItem::Deno(Deno { key, value, .. }) => {
+            let parts = key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
+            let is_unambiguous = key
                 .iter()
                 .zip(&parts)
                 .all(|(part, text)| part.r#type == "string" && !text.contains('/'));
             let key = Value::String(parts.join("/"));
             let (value, encoding) = value.value()?;
             let item = format!("{{\"key\":{key},\"value\":{value}{encoding}}}");
-            Ok(Translated { item, loses: (!is_alone).then_some(KEYS_MEET) })
+            Ok(Translated { item, data_loss: (!is_unambiguous).then_some(KEY_COLLISION) })
         }
     }
 }
 
-impl Typed<'_> {
+impl DenoValue<'_> {
     fn raw(&self) -> &str {
         self.value.map_or("null", RawValue::get)
     }
 
     /// A part of a key as text.
-    fn text(&self) -> Result<String, Refused> {
+    fn text(&self) -> Result<String, TranslateError> {
         match self.r#type.as_str() {
             "string" | "bigint" => serde_json::from_str(self.raw())
-                .map_err(|error| Refused::Fault(format!("the key: {error}"))),
+                .map_err(|error| TranslateError::Invalid(format!("the key: {error}"))),
             "number" | "boolean" => Ok(self.raw().to_owned()),
-            other => Err(Refused::Foreign(format!(
+            other => Err(TranslateError::Unsupported(format!(
                 "the key has a part of the type {other}, which is no text"
             ))),
         }
     }
 
     /// A value as JSON, and the member that says how it is encoded.
-    fn value(&self) -> Result<(String, &'static str), Refused> {
+    fn value(&self) -> Result<(String, &'static str), TranslateError> {
         let raw = self.raw();
         match self.r#type.as_str() {
             "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" | "object" | "Array" => {
@@ -214,30 +214,32 @@ impl Typed<'_> {
             }
             "Uint8Array" | "ArrayBuffer" => {
                 let text: String = serde_json::from_str(raw)
-                    .map_err(|error| Refused::Fault(format!("the value: {error}")))?;
+                    .map_err(|error| TranslateError::Invalid(format!("the value: {error}")))?;
                 let bytes = [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD]
                     .iter()
                     .find_map(|engine| engine.decode(&text).ok());
-                let bytes =
-                    bytes.ok_or_else(|| Refused::Fault("the value is not base64".into()))?;
+                let bytes = bytes
+                    .ok_or_else(|| TranslateError::Invalid("the value is not base64".into()))?;
                 Ok((Value::String(STANDARD.encode(bytes)).to_string(), ",\"encoding\":\"base64\""))
             }
-            other => Err(foreign_value(other)),
+            other => Err(unsupported_type(other)),
         }
     }
 
     /// A value as JSON, where it is JSON all through.
-    fn document(&self, depth: usize) -> Result<String, Refused> {
-        let fault = |error: serde_json::Error| Refused::Fault(format!("the value: {error}"));
+    fn document(&self, depth: usize) -> Result<String, TranslateError> {
+        let invalid =
+            |error: serde_json::Error| TranslateError::Invalid(format!("the value: {error}"));
         match self.r#type.as_str() {
-            _ if depth > JSON_DEPTH_MAX => {
-                Err(Refused::Fault(format!("the value has more than {JSON_DEPTH_MAX} levels")))
-            }
+            _ if depth > JSON_DEPTH_MAX => Err(TranslateError::Invalid(format!(
+                "the value has more than {JSON_DEPTH_MAX} levels"
+            ))),
             "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" => {
                 Ok(self.raw().to_owned())
             }
             "Array" => {
-                let elements: Vec<Typed<'_>> = serde_json::from_str(self.raw()).map_err(fault)?;
+                let elements: Vec<DenoValue<'_>> =
+                    serde_json::from_str(self.raw()).map_err(invalid)?;
                 let elements = elements
                     .iter()
                     .map(|element| element.document(depth + 1))
@@ -245,21 +247,21 @@ impl Typed<'_> {
                 Ok(format!("[{}]", elements.join(",")))
             }
             "object" => {
-                let members: BTreeMap<String, Typed<'_>> =
-                    serde_json::from_str(self.raw()).map_err(fault)?;
-                let member = |(name, value): (String, Typed<'_>)| {
+                let fields: BTreeMap<String, DenoValue<'_>> =
+                    serde_json::from_str(self.raw()).map_err(invalid)?;
+                let field = |(name, value): (String, DenoValue<'_>)| {
                     Ok(format!("{}:{}", Value::from(name), value.document(depth + 1)?))
                 };
-                let members = members.into_iter().map(member).collect::<Result<Vec<_>, _>>()?;
-                Ok(format!("{{{}}}", members.join(",")))
+                let fields = fields.into_iter().map(field).collect::<Result<Vec<_>, _>>()?;
+                Ok(format!("{{{}}}", fields.join(",")))
             }
-            other => Err(foreign_value(other)),
+            other => Err(unsupported_type(other)),
         }
     }
 }
 
-fn foreign_value(kind: &str) -> Refused {
-    Refused::Foreign(format!(
+fn unsupported_type(kind: &str) -> TranslateError {
+    TranslateError::Unsupported(format!(
         "the value has the type {kind} of Deno, which this store does not have"
     ))
 }
@@ -269,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_of_other_programs_become_ours() {
+    fn items_of_other_programs_are_translated() {
         for (text, item) in [
             (
                 r#"{"key":"a","value":"MQ==","base64":true,"expiration_ttl":60}"#,
@@ -307,14 +309,17 @@ mod tests {
         }
         assert!(
             translate(r#"{"key":"a","value":"1","expiration":1,"metadata":{"a":1}}"#)
-                .is_ok_and(|item| item.loses.is_some())
+                .is_ok_and(|item| item.data_loss.is_some())
         );
         assert!(matches!(
             translate(r#"{"db":0,"key":"a","ttl":-1,"type":"hash","value":{"b":"c"}}"#),
-            Err(Refused::Foreign(_))
+            Err(TranslateError::Unsupported(_))
         ));
         let undefined = r#"{"key":[{"type":"string","value":"a"}],"value":{"type":"undefined"}}"#;
-        assert!(matches!(translate(undefined), Err(Refused::Foreign(_))));
-        assert_eq!(translate(r#"{"key":"a","value":"1","tll":5}"#).err(), Some(Refused::Unknown));
+        assert!(matches!(translate(undefined), Err(TranslateError::Unsupported(_))));
+        assert_eq!(
+            translate(r#"{"key":"a","value":"1","tll":5}"#).err(),
+            Some(TranslateError::UnknownFormat)
+        );
     }
 }

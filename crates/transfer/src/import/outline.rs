@@ -1,10 +1,11 @@
-//! `Outline`: what the first object of an input is made of, in as little as tells one form from another. It stores and decides nothing.
+//! `ObjectOutline`: what the first object of an input is made of, in as little as tells one form
+//! from another. It stores and decides nothing.
 
 use super::json_reader::{JsonError, JsonReader};
-use crate::json::Members;
+use crate::json::RawFields;
 
 /// The members of an item of ours, or of another program's.
-const OF_ITEMS: [&str; 20] = [
+const ITEM_FIELDS: [&str; 20] = [
     "key",
     "value",
     "encoding",
@@ -26,9 +27,9 @@ const OF_ITEMS: [&str; 20] = [
     "versionstamp",
     "namespace",
 ];
-const OF_ETCD: [&str; 4] = ["header", "kvs", "count", "more"];
+const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "count", "more"];
 /// What APIs put beside the rows of a page, in small letters and without underscores.
-const OF_PAGES: [&str; 12] = [
+const PAGINATION_FIELDS: [&str; 12] = [
     "page",
     "perpage",
     "count",
@@ -44,11 +45,11 @@ const OF_PAGES: [&str; 12] = [
 ];
 
 #[derive(Debug, Default)]
-pub(super) struct Outline {
-    members: u64,
+pub(super) struct ObjectOutline {
+    field_count: u64,
     /// Members that no item has, and that no answer of etcd has.
-    foreign_to_items: u64,
-    foreign_to_etcd: u64,
+    non_item_fields: u64,
+    non_etcd_fields: u64,
     has_key: bool,
     has_value: bool,
     begins_as_item: bool,
@@ -59,30 +60,31 @@ pub(super) struct Outline {
     row_arrays: u64,
     row_array: Option<String>,
     /// Whether it has the member that was asked for.
-    pub(super) has_wanted: bool,
+    pub(super) has_key_field: bool,
     pub(super) spans_lines: bool,
 }
 
-impl Outline {
+impl ObjectOutline {
     /// Reads an object to its end. After an error the outline is that of what came before.
     pub(super) fn read(
         &mut self,
         json: &mut JsonReader<'_>,
-        wanted: Option<&str>,
+        key_field: Option<&str>,
     ) -> Result<(), JsonError> {
         json.open(b'{')?;
         let first_line = json.line();
-        while let Some(name) = json.next_member()? {
-            self.note(&name);
-            self.has_wanted |= wanted == Some(&name);
+        while let Some(name) = json.next_field()? {
+            self.record_field(&name);
+            self.has_key_field |= key_field == Some(&name);
             if json.peek()? == Some(b'[') {
                 self.read_array(json, name)?;
                 continue;
             }
             let value = json.value()?;
-            let is_of_etcd =
-                |header: Members<'_>| header.get("revision").or(header.get("cluster_id")).is_some();
-            self.has_etcd_part |= name == "header" && Members::of(value).is_some_and(is_of_etcd);
+            let is_etcd = |header: RawFields<'_>| {
+                header.get("revision").or(header.get("cluster_id")).is_some()
+            };
+            self.has_etcd_part |= name == "header" && RawFields::parse(value).is_some_and(is_etcd);
         }
         self.spans_lines = json.line() > first_line;
         Ok(())
@@ -95,21 +97,21 @@ impl Outline {
 
     /// An item that lacks its key or its value, or an object of keys and values with such a key.
     pub(super) const fn resembles_item(&self) -> bool {
-        self.begins_as_item || ((self.has_key || self.has_value) && self.foreign_to_items <= 1)
+        self.begins_as_item || ((self.has_key || self.has_value) && self.non_item_fields <= 1)
     }
 
     /// An item that lacks its key or its value, and has no other member than items have.
     pub(super) const fn is_incomplete_item(&self) -> bool {
-        self.resembles_item() && self.foreign_to_items == 0
+        self.resembles_item() && self.non_item_fields == 0
     }
 
     /// The body of a batch request.
     pub(super) const fn is_batch(&self) -> bool {
-        self.has_items && self.members == 1
+        self.has_items && self.field_count == 1
     }
 
-    pub(super) const fn is_of_etcd(&self) -> bool {
-        self.has_etcd_part && self.foreign_to_etcd == 0
+    pub(super) const fn is_etcd(&self) -> bool {
+        self.has_etcd_part && self.non_etcd_fields == 0
     }
 
     /// The member with the rows, if the object may be a page of an API.
@@ -124,14 +126,15 @@ impl Outline {
         self.row_array.as_deref().filter(|_| self.row_arrays == 1)
     }
 
-    fn note(&mut self, name: &str) {
+    fn record_field(&mut self, name: &str) {
         self.has_key |= name == "key";
         self.has_value |= name == "value";
-        self.begins_as_item |= self.members == 0 && (self.has_key || self.has_value);
-        self.members += 1;
-        self.foreign_to_items += u64::from(!OF_ITEMS.contains(&name));
-        self.foreign_to_etcd += u64::from(!OF_ETCD.contains(&name));
-        self.has_paging |= OF_PAGES.contains(&name.to_ascii_lowercase().replace('_', "").as_str());
+        self.begins_as_item |= self.field_count == 0 && (self.has_key || self.has_value);
+        self.field_count += 1;
+        self.non_item_fields += u64::from(!ITEM_FIELDS.contains(&name));
+        self.non_etcd_fields += u64::from(!ETCD_FIELDS.contains(&name));
+        self.has_paging |=
+            PAGINATION_FIELDS.contains(&name.to_ascii_lowercase().replace('_', "").as_str());
     }
 
     fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonError> {

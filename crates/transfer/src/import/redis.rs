@@ -16,11 +16,11 @@ use redis::{FromRedisValue, Pipeline, aio::MultiplexedConnection, cmd, pipe};
 use tokio::runtime::Runtime;
 
 use super::{
-    batcher::{Batcher, Becomes, Given},
-    item::becomes,
-    losses::EXPIRES_EARLIER,
+    batcher::{Batcher, ParsedLine, SourceRecord},
+    item::encode_item,
+    key_display::display_key,
+    losses::TTL_CLAMPED,
     redis_connection,
-    shown_key::shown,
 };
 use crate::wording;
 
@@ -30,7 +30,7 @@ const SCAN_KEYS: usize = 1_000;
 const FETCH_BYTES: u64 = 4 << 20;
 
 /// A Redis that answered.
-pub(super) struct Source {
+pub(super) struct RedisSource {
     runtime: Runtime,
     connection: MultiplexedConnection,
     /// The number of the database that is imported.
@@ -44,7 +44,7 @@ pub(super) struct Source {
 }
 
 /// A string that is to be fetched.
-struct Text {
+struct StringKey {
     key: Vec<u8>,
     bytes: u64,
     /// As PTTL says it: -1 is none, -2 is a key that has gone.
@@ -52,9 +52,9 @@ struct Text {
 }
 
 /// A key that is no string, and its type.
-type Stranger = (Vec<u8>, String);
+type UnsupportedKey = (Vec<u8>, String);
 
-impl Source {
+impl RedisSource {
     /// Connects, so that a wrong address is said before the work begins. Blocks; must not be called from async code.
     pub(super) fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -76,7 +76,7 @@ impl Source {
             .block_on(cmd("INFO").query_async(&mut self.connection))
             .unwrap_or_default();
         if self.is_part_of_cluster(&info) {
-            batcher.miss(1, "this is one node of a cluster, and has a part of its keys: import from each of the masters".to_owned())?;
+            batcher.report_missing(1, "this is one node of a cluster, and has a part of its keys: import from each of the masters".to_owned())?;
         }
         let mut others: BTreeMap<String, u64> = BTreeMap::new();
         let mut cursor = 0;
@@ -84,34 +84,33 @@ impl Source {
         loop {
             let (next, keys) = self.scan(cursor)?;
             let scanned = keys.len();
-            let (mut texts, strangers) = self.texts(keys)?;
-            for (key, kind) in strangers {
+            let (mut string_keys, unsupported) = self.string_keys(keys)?;
+            for (key, kind) in unsupported {
                 let reason = format!(
                     "the key {} is of type {kind}: only strings can be imported",
-                    shown(&key)
+                    display_key(&key)
                 );
-                batcher.take(Given::entry(Becomes::Foreign(reason), None))?;
+                batcher.push(SourceRecord::entry(ParsedLine::Unsupported(reason), None))?;
                 *others.entry(kind).or_default() += 1;
             }
-            self.seen.fetch_add((scanned - texts.len()) as u64, Ordering::Relaxed);
-            while !texts.is_empty() {
-                let rest = texts.split_off(group(&texts));
-                for (text, value) in self.fetch(texts)? {
+            self.seen.fetch_add((scanned - string_keys.len()) as u64, Ordering::Relaxed);
+            while !string_keys.is_empty() {
+                let rest = string_keys.split_off(fetch_batch_len(&string_keys));
+                for (string_key, value) in self.fetch(string_keys)? {
                     self.seen.fetch_add(1, Ordering::Relaxed);
                     self.read.fetch_add(
-                        (text.key.len() + value.as_ref().map_or(0, Vec::len)) as u64,
+                        (string_key.key.len() + value.as_ref().map_or(0, Vec::len)) as u64,
                         Ordering::Relaxed,
                     );
-                    let (ttl, expires_earlier) = ttl(text.ttl_millis)?;
-                    let becomes = match value {
-                        Some(value) => becomes(&text.key, &value, ttl, &mut json),
+                    let (ttl, is_clamped) = ttl(string_key.ttl_millis)?;
+                    let parsed = match value {
+                        Some(value) => encode_item(&string_key.key, &value, ttl, &mut json),
                         // It has gone since.
-                        None => Becomes::Nothing,
+                        None => ParsedLine::Blank,
                     };
-                    batcher
-                        .take(Given::entry(becomes, expires_earlier.then_some(EXPIRES_EARLIER)))?;
+                    batcher.push(SourceRecord::entry(parsed, is_clamped.then_some(TTL_CLAMPED)))?;
                 }
-                texts = rest;
+                string_keys = rest;
             }
             if next == 0 {
                 break;
@@ -133,24 +132,27 @@ impl Source {
     fn scan(&mut self, cursor: u64) -> anyhow::Result<(u64, Vec<Vec<u8>>)> {
         let mut scan = cmd("SCAN");
         scan.arg(cursor).arg("COUNT").arg(SCAN_KEYS);
-        self.runtime.block_on(scan.query_async(&mut self.connection)).context(FAILED)
+        self.runtime.block_on(scan.query_async(&mut self.connection)).context(REQUEST_FAILED)
     }
 
     /// An answer for each command. Redis may give no keys at a SCAN, and the library refuses a pipeline of none.
-    fn ask<T: FromRedisValue>(&mut self, pipeline: &Pipeline) -> anyhow::Result<Vec<T>> {
+    fn query_pipeline<T: FromRedisValue>(&mut self, pipeline: &Pipeline) -> anyhow::Result<Vec<T>> {
         if pipeline.is_empty() {
             return Ok(Vec::new());
         }
-        self.runtime.block_on(pipeline.query_async(&mut self.connection)).context(FAILED)
+        self.runtime.block_on(pipeline.query_async(&mut self.connection)).context(REQUEST_FAILED)
     }
 
     /// The strings among these keys, and the others with their types.
-    fn texts(&mut self, keys: Vec<Vec<u8>>) -> anyhow::Result<(Vec<Text>, Vec<Stranger>)> {
+    fn string_keys(
+        &mut self,
+        keys: Vec<Vec<u8>>,
+    ) -> anyhow::Result<(Vec<StringKey>, Vec<UnsupportedKey>)> {
         let mut types = pipe();
         for key in &keys {
             types.cmd("TYPE").arg(key);
         }
-        let types: Vec<String> = self.ask(&types)?;
+        let types: Vec<String> = self.query_pipeline(&types)?;
         let (mut strings, mut others) = (Vec::with_capacity(keys.len()), Vec::new());
         for (key, kind) in keys.into_iter().zip(types) {
             match &*kind {
@@ -164,16 +166,14 @@ impl Source {
         for key in &strings {
             sizes.cmd("STRLEN").arg(key).cmd("PTTL").arg(key);
         }
-        let sizes: Vec<i64> = self.ask(&sizes)?;
+        let sizes: Vec<i64> = self.query_pipeline(&sizes)?;
         let pairs = sizes
             .chunks_exact(2)
             .map(|pair| (pair.first().copied().unwrap_or(0), pair.get(1).copied().unwrap_or(-1)));
-        let texts = strings.into_iter().zip(pairs).map(|(key, (bytes, ttl_millis))| Text {
-            key,
-            bytes: bytes.unsigned_abs(),
-            ttl_millis,
+        let string_keys = strings.into_iter().zip(pairs).map(|(key, (bytes, ttl_millis))| {
+            StringKey { key, bytes: bytes.unsigned_abs(), ttl_millis }
         });
-        Ok((texts.collect(), others))
+        Ok((string_keys.collect(), others))
     }
 
     /// Whether it is a node of a cluster, and not the master of all slots. Redis and Valkey name their mode differently, and this alike.
@@ -198,35 +198,38 @@ impl Source {
             .filter(|database| *database != self.database)
             .map(|database| database.to_string())
             .collect();
-        let (one, listed) = (self.database, others.join(", "));
+        let (imported, listed) = (self.database, others.join(", "));
         (!others.is_empty())
-            .then(|| format!("only database {one} was imported; there are keys in {listed} too: name one at the end of the URL"))
+            .then(|| format!("only database {imported} was imported; there are keys in {listed} too: name one at the end of the URL"))
     }
 
-    fn fetch(&mut self, texts: Vec<Text>) -> anyhow::Result<Vec<(Text, Option<Vec<u8>>)>> {
+    fn fetch(
+        &mut self,
+        string_keys: Vec<StringKey>,
+    ) -> anyhow::Result<Vec<(StringKey, Option<Vec<u8>>)>> {
         let mut gets = pipe();
-        for text in &texts {
-            gets.cmd("GET").arg(&text.key);
+        for string_key in &string_keys {
+            gets.cmd("GET").arg(&string_key.key);
         }
-        let values: Vec<Option<Vec<u8>>> = self.ask(&gets)?;
-        if values.len() != texts.len() {
+        let values: Vec<Option<Vec<u8>>> = self.query_pipeline(&gets)?;
+        if values.len() != string_keys.len() {
             return Err(anyhow!(
                 "the Redis answered {} of {} GETs; importing again is safe",
                 values.len(),
-                texts.len()
+                string_keys.len()
             ));
         }
-        Ok(texts.into_iter().zip(values).collect())
+        Ok(string_keys.into_iter().zip(values).collect())
     }
 }
 
-const FAILED: &str = "the Redis did not answer as it should; importing again is safe";
+const REQUEST_FAILED: &str = "the Redis did not answer as it should; importing again is safe";
 
 /// How many of these are fetched together.
-fn group(texts: &[Text]) -> usize {
+fn fetch_batch_len(string_keys: &[StringKey]) -> usize {
     let mut bytes = 0;
-    let fit = texts.iter().take_while(|text| {
-        bytes += text.bytes;
+    let fit = string_keys.iter().take_while(|string_key| {
+        bytes += string_key.bytes;
         bytes <= FETCH_BYTES
     });
     fit.count().max(1)

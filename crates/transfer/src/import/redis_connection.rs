@@ -3,13 +3,13 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
-use kvstore_tls::{self as tls, Trust};
+use kvstore_tls::{self as tls, TrustSource};
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, aio::MultiplexedConnection};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const UNREACHABLE: &str = "can't reach the Redis; check the URL, its password and that it runs";
 
 /// Connects to the Redis of a URL, and gives the number of its database too. The certificate of a `rediss://` one is trusted by this machine, or is in the file.
@@ -21,8 +21,8 @@ pub(super) async fn connect(
     let client =
         Client::open(url).context("the URL names no Redis; write it as redis://host:6379/0")?;
     let config = AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(CONNECT_WAIT))
-        .set_response_timeout(Some(ANSWER_WAIT));
+        .set_connection_timeout(Some(CONNECT_TIMEOUT))
+        .set_response_timeout(Some(RESPONSE_TIMEOUT));
     let info = client.get_connection_info();
     let ConnectionAddr::TcpTls { host, port, insecure: false, .. } = info.addr() else {
         let connection = client
@@ -31,7 +31,7 @@ pub(super) async fn connect(
             .context(UNREACHABLE)?;
         return Ok((connection, info.redis_settings().db()));
     };
-    let stream = timeout(CONNECT_WAIT, encrypted(host, *port, ca_file))
+    let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))
         .await
         .context("it took too long")
         .context(UNREACHABLE)??;
@@ -42,19 +42,20 @@ pub(super) async fn connect(
     Ok((connection, info.redis_settings().db()))
 }
 
-async fn encrypted(
+async fn connect_tls(
     host: &str,
     port: u16,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<TlsStream<TcpStream>> {
-    let config = tls::client_config(ca_file.map_or(Trust::System, Trust::SystemAndFile))
-        .map_err(|reason| anyhow!(reason))?;
+    let config =
+        tls::client_config(ca_file.map_or(TrustSource::System, TrustSource::SystemAndFile))
+            .map_err(|reason| anyhow!(reason))?;
     let name = ServerName::try_from(host.to_owned())
         .with_context(|| format!("{host:?} is no name of a server"))?;
     let stream = TcpStream::connect((host, port)).await.context(UNREACHABLE)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    stream.map_err(|error| match tls::fault(&error) {
-        Some(fault) => anyhow!(tls::told(fault, "the Redis", "--ca-file")),
+    stream.map_err(|error| match tls::tls_error(&error) {
+        Some(tls_error) => anyhow!(tls::explain_error(tls_error, "the Redis", "--ca-file")),
         None => anyhow!(error).context(UNREACHABLE),
     })
 }
@@ -63,15 +64,15 @@ async fn encrypted(
 fn check_login(url: &str) -> anyhow::Result<()> {
     let Some((scheme, rest)) = url.split_once("://") else { return Ok(()) };
     let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
-    let Some(sign) = login
+    let Some(character) = login
         .chars()
-        .find(|sign| matches!(sign, '/' | '?' | '#'))
+        .find(|character| matches!(character, '/' | '?' | '#'))
         .filter(|_| !scheme.contains("unix"))
     else {
         return Ok(());
     };
     bail!(
-        "the URL has a {sign} before its @; write signs in the password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)"
+        "the URL has a {character} before its @; write signs in the password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)"
     )
 }
 
@@ -80,12 +81,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signs_in_a_password_are_written_in_another_way() {
+    fn special_characters_in_a_password_must_be_percent_encoded() {
         for url in ["redis://:a#b/c@127.0.0.1:1", "rediss://ann:a?b@host", "redis://ann/x@host/0"] {
-            let said = check_login(url).expect_err(url).to_string();
+            let message = check_login(url).expect_err(url).to_string();
             assert!(
-                said.contains("as %23 (#), %2F (/)") && !said.contains("ann"),
-                "{url} said {said}"
+                message.contains("as %23 (#), %2F (/)") && !message.contains("ann"),
+                "{url} said {message}"
             );
         }
         for url in [

@@ -19,7 +19,7 @@ impl RowOptions {
     }
 
     /// Whether an option is given that means something for tables alone.
-    pub(super) fn is_for_table(&self) -> bool {
+    pub(super) fn has_csv_options(&self) -> bool {
         !self.numbers.is_empty() || self.dialect != Dialect::default()
     }
 }

@@ -7,17 +7,17 @@ use kvstore_client::{Backoff, Client, ClientError, EncodedItems, Problem, WriteO
 use kvstore_types::{IdempotencyKey, Revision};
 use tokio_util::sync::CancellationToken;
 
-use super::batcher::{Batch, OnFault};
-use crate::{frontend::Frontend, retry::Outage};
+use super::batcher::{ImportBatch, OnInvalid};
+use crate::{frontend::Frontend, retry::OutageTracker};
 
 /// Hex digits of a batch's hash in its idempotency key.
 const HASH_DIGITS: usize = 16;
 
 /// What all batches of an import have in common.
-pub(super) struct Sender {
+pub(super) struct RetryingSender {
     client: Client,
-    outage: Outage,
-    on_fault: OnFault,
+    outage: OutageTracker,
+    on_invalid: OnInvalid,
     /// What the idempotency keys begin with.
     name: String,
     /// Where entries are restored: what the last batch was answered with, and the next one expects.
@@ -28,15 +28,15 @@ pub(super) struct Sender {
 
 /// A batch is stored, less what was refused of it.
 #[derive(Debug, Default)]
-pub(super) struct Sent {
-    pub(super) refused: Vec<(u64, String)>,
+pub(super) struct SendResult {
+    pub(super) rejected: Vec<(u64, String)>,
     /// Nothing of it is stored yet: the rest is to be sent once it is noted what was refused.
-    pub(super) rest_remains: bool,
+    pub(super) needs_resend: bool,
 }
 
 /// A batch is not stored, or nobody knows.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum SendError {
     /// It was given up while the server was away.
     Stopped,
     /// What the server said, and the lines that were sent.
@@ -51,18 +51,18 @@ pub struct BatchError {
     pub text: String,
 }
 
-impl Sender {
+impl RetryingSender {
     pub(super) fn new(
         client: Client,
-        outage: Outage,
-        on_fault: OnFault,
+        outage: OutageTracker,
+        on_invalid: OnInvalid,
         name: String,
         applied: Option<u64>,
     ) -> Self {
         Self {
             client,
             outage,
-            on_fault,
+            on_invalid,
             name,
             applied: applied.map(AtomicU64::new),
             stop: CancellationToken::new(),
@@ -75,59 +75,63 @@ impl Sender {
     }
 
     /// Sends a batch without those of its lines that are to be passed over.
-    pub(super) async fn send(&self, batch: &Batch, passed_over: &[u64]) -> Result<Sent, Failed> {
-        let mut sent = Sent::default();
-        let mut rest = (!passed_over.is_empty())
-            .then(|| without(&batch.items, &batch.lines, |line| passed_over.contains(&line)));
+    pub(super) async fn send(
+        &self,
+        batch: &ImportBatch,
+        skipped_lines: &[u64],
+    ) -> Result<SendResult, SendError> {
+        let mut sent = SendResult::default();
+        let mut rest = (!skipped_lines.is_empty())
+            .then(|| without(&batch.items, &batch.lines, |line| skipped_lines.contains(&line)));
         loop {
             let (items, lines) =
                 rest.as_ref().map_or((&batch.items, &batch.lines), |(items, lines)| (items, lines));
             if items.is_empty() {
                 break;
             }
-            let Some(answer) =
-                self.send_patiently(items, &self.key(batch, sent.refused.len())).await
+            let Some(response) =
+                self.send_with_retries(items, &self.key(batch, sent.rejected.len())).await
             else {
-                return Err(Failed::Stopped);
+                return Err(SendError::Stopped);
             };
-            match answer {
+            match response {
                 Ok(()) => break,
                 Err(error) if is_stored_already(&error) => break,
-                Err(error) if self.on_fault == OnFault::Skip => {
-                    let faults = faults(&error).into_iter().flatten();
-                    let mut refused: Vec<_> =
-                        faults.filter_map(|(at, why)| Some((*lines.get(at)?, why))).collect();
+                Err(error) if self.on_invalid == OnInvalid::Skip => {
+                    let faults = item_errors(&error).into_iter().flatten();
+                    let mut rejected: Vec<_> =
+                        faults.filter_map(|(at, reason)| Some((*lines.get(at)?, reason))).collect();
                     // What refuses a body by its size names no item.
                     if let (true, Some(413), [line]) =
-                        (refused.is_empty(), error.status(), &lines[..])
+                        (rejected.is_empty(), error.status(), &lines[..])
                     {
-                        refused.push((*line, error.to_string()));
+                        rejected.push((*line, error.to_string()));
                     }
-                    if refused.is_empty() {
-                        return Err(Failed::Server(error, lines.clone()));
+                    if rejected.is_empty() {
+                        return Err(SendError::Server(error, lines.clone()));
                     }
                     if self.applied.is_some() {
-                        return Ok(Sent { refused, rest_remains: true });
+                        return Ok(SendResult { rejected, needs_resend: true });
                     }
                     rest = Some(without(items, lines, |line| {
-                        refused.iter().any(|(refused, _)| *refused == line)
+                        rejected.iter().any(|(rejected, _)| *rejected == line)
                     }));
-                    sent.refused.extend(refused);
+                    sent.rejected.extend(rejected);
                 }
-                Err(error) => return Err(Failed::Server(error, lines.clone())),
+                Err(error) => return Err(SendError::Server(error, lines.clone())),
             }
         }
         Ok(sent)
     }
 
     /// The same for the same part of the input at the same place of the same import, whenever it is sent.
-    fn key(&self, batch: &Batch, refused: usize) -> String {
-        let hash = batch.stretch.blake3.get(..HASH_DIGITS).unwrap_or_default();
-        format!("{}-{}-{hash}-{refused}", self.name, batch.stretch.from)
+    fn key(&self, batch: &ImportBatch, rejected: usize) -> String {
+        let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
+        format!("{}-{}-{hash}-{rejected}", self.name, batch.range.from)
     }
 
     /// What the server said in the end; `None` where the import was stopped before.
-    async fn send_patiently(
+    async fn send_with_retries(
         &self,
         items: &EncodedItems,
         key: &str,
@@ -136,12 +140,12 @@ impl Sender {
         loop {
             let error = match self.send_once(items, key).await {
                 Ok(()) => {
-                    self.outage.is_over();
+                    self.outage.record_success();
                     return Some(Ok(()));
                 }
                 Err(error) => error,
             };
-            let Some(wait) = self.outage.wait(&error, &mut backoff) else {
+            let Some(wait) = self.outage.retry_delay(&error, &mut backoff) else {
                 // That the last attempt was not applied says nothing of an earlier one that may have been.
                 return Some(Err(uncertain.filter(|_| error.is_retryable()).unwrap_or(error)));
             };
@@ -158,8 +162,8 @@ impl Sender {
     async fn send_once(&self, items: &EncodedItems, key: &str) -> Result<(), ClientError> {
         if let Some(applied) = &self.applied {
             let expected = Revision(applied.load(Ordering::Acquire));
-            let answer = self.client.restore(expected, items).await?;
-            applied.store(answer.applied_revision.0, Ordering::Release);
+            let response = self.client.restore(expected, items).await?;
+            applied.store(response.applied_revision.0, Ordering::Release);
             return Ok(());
         }
         let key =
@@ -172,12 +176,16 @@ impl Sender {
 fn without(
     items: &EncodedItems,
     lines: &[u64],
-    leaves: impl Fn(u64) -> bool,
+    is_excluded: impl Fn(u64) -> bool,
 ) -> (EncodedItems, Vec<u64>) {
-    let stays: Vec<bool> = lines.iter().map(|line| !leaves(*line)).collect();
-    let kept =
-        lines.iter().zip(&stays).filter(|(_, stays)| **stays).map(|(line, _)| *line).collect();
-    (items.filter(|at| stays.get(at).copied().unwrap_or(true)), kept)
+    let is_kept: Vec<bool> = lines.iter().map(|line| !is_excluded(*line)).collect();
+    let kept = lines
+        .iter()
+        .zip(&is_kept)
+        .filter(|(_, is_kept)| **is_kept)
+        .map(|(line, _)| *line)
+        .collect();
+    (items.filter(|at| is_kept.get(at).copied().unwrap_or(true)), kept)
 }
 
 /// Whether the server had this batch before, from the import that goes on here: since then its entries have less time to live, or none,
@@ -187,14 +195,16 @@ fn is_stored_already(error: &ClientError) -> bool {
 }
 
 /// The items that the server found fault with; `None` where it found fault with anything else.
-fn faults(error: &ClientError) -> Option<Vec<(usize, String)>> {
+fn item_errors(error: &ClientError) -> Option<Vec<(usize, String)>> {
     let ClientError::Refused { problem } = error else { return None };
-    let faults: Option<Vec<_>> = problem
+    let item_errors: Option<Vec<_>> = problem
         .errors
         .iter()
-        .map(|fault| Some((position(fault.pointer.as_deref()?)?, fault.detail.clone())))
+        .map(|item_error| {
+            Some((position(item_error.pointer.as_deref()?)?, item_error.detail.clone()))
+        })
         .collect();
-    faults.filter(|faults| !faults.is_empty())
+    item_errors.filter(|item_errors| !item_errors.is_empty())
 }
 
 /// The position of an item from a JSON pointer into the batch.
@@ -202,23 +212,23 @@ fn position(pointer: &str) -> Option<usize> {
     pointer.strip_prefix("/items/")?.split('/').next()?.parse().ok()
 }
 
-impl Failed {
-    pub(super) fn explain(self, batch: &Batch, frontend: &dyn Frontend) -> anyhow::Error {
+impl SendError {
+    pub(super) fn explain(self, batch: &ImportBatch, frontend: &dyn Frontend) -> anyhow::Error {
         let Self::Server(error, lines) = self else {
             return anyhow!("the import was stopped while the server was away");
         };
-        if let (Some(faults), ClientError::Refused { problem }) = (faults(&error), &error) {
-            let text = named(&faults, batch.unit, &lines, problem);
+        if let (Some(faults), ClientError::Refused { problem }) = (item_errors(&error), &error) {
+            let text = format_item_errors(&faults, batch.unit, &lines, problem);
             return BatchError { error, text }.into();
         }
         let (first, count) = (lines.first().copied().unwrap_or(batch.totals.lines), lines.len());
-        let became = match error.outcome() {
+        let outcome = match error.outcome() {
             WriteOutcome::NotApplied => "it was not stored",
             WriteOutcome::Unknown => "whether it was stored is not known",
         };
         let explained = frontend.describe(&error);
         let text = format!(
-            "the batch of {count} items from {} {first} on failed, {became}: {explained:#}",
+            "the batch of {count} items from {} {first} on failed, {outcome}: {explained:#}",
             batch.unit
         );
         BatchError { error, text }.into()
@@ -226,15 +236,19 @@ impl Failed {
 }
 
 /// The first faults with their lines.
-fn named(faults: &[(usize, String)], unit: &str, lines: &[u64], problem: &Problem) -> String {
-    const SHOWN: usize = 5;
-    let named = faults
-        .iter()
-        .take(SHOWN)
-        .map(|(at, why)| format!("{unit} {}: {why}", lines.get(*at).copied().unwrap_or_default()));
-    let mut text = named.collect::<Vec<_>>().join("\n  ");
-    if faults.len() > SHOWN {
-        text.push_str(&format!("\n  and {} more", faults.len() - SHOWN));
+fn format_item_errors(
+    item_errors: &[(usize, String)],
+    unit: &str,
+    lines: &[u64],
+    problem: &Problem,
+) -> String {
+    const ERRORS_SHOWN_MAX: usize = 5;
+    let messages = item_errors.iter().take(ERRORS_SHOWN_MAX).map(|(at, reason)| {
+        format!("{unit} {}: {reason}", lines.get(*at).copied().unwrap_or_default())
+    });
+    let mut text = messages.collect::<Vec<_>>().join("\n  ");
+    if item_errors.len() > ERRORS_SHOWN_MAX {
+        text.push_str(&format!("\n  and {} more", item_errors.len() - ERRORS_SHOWN_MAX));
     }
     text.push_str(&format!("; the server refused the batch (HTTP {}), and nothing of it is stored; mend it, or pass over what can't be stored with --skip-invalid", problem.status));
     text

@@ -13,13 +13,13 @@ use crate::resume_file::ResumeFile;
 const FORMAT: u32 = 2;
 
 /// The file of an import's state, beside its input.
-pub(super) fn beside(input: &Path) -> ResumeFile {
-    ResumeFile::beside(input, ".import-state")
+pub(super) fn default_state_file(input: &Path) -> ResumeFile {
+    ResumeFile::next_to(input, ".import-state")
 }
 
 /// What was done with the input up to some place.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Totals {
+pub struct ImportTotals {
     /// Lines, or items of another format.
     pub lines: u64,
     /// Entries that were stored.
@@ -41,27 +41,27 @@ pub(super) struct ImportState {
     /// Whether entries are restored with their metadata.
     with_metadata: bool,
     /// The first stretch of the input that was stored, and the last.
-    head: Option<Stretch>,
-    tail: Option<Stretch>,
+    head: Option<InputRange>,
+    tail: Option<InputRange>,
     /// Where entries are restored: what the last batch was answered with, and the next one expects.
     pub(super) applied_revision: u64,
     /// What came before the end of the last stretch, and how many of its entries the server refused.
-    totals: Totals,
+    totals: ImportTotals,
     refused: u64,
     /// Where entries are restored: what was refused of the batch after that, whose other entries may be there already.
-    passed_over: Option<PassedOver>,
+    passed_over: Option<SkippedLines>,
 }
 
 /// Entries that the server refused of a batch, before the rest of it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct PassedOver {
-    batch: Stretch,
+struct SkippedLines {
+    batch: InputRange,
     lines: Vec<u64>,
 }
 
 /// A part of the input, by which it is recognised.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stretch {
+pub(super) struct InputRange {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) blake3: String,
@@ -79,7 +79,7 @@ impl ImportState {
             head: None,
             tail: None,
             applied_revision: 0,
-            totals: Totals::default(),
+            totals: ImportTotals::default(),
             refused: 0,
             passed_over: None,
         })
@@ -117,11 +117,11 @@ impl ImportState {
     }
 
     /// A stretch is stored, and all before it.
-    pub(super) fn reached(&mut self, stretch: Stretch, totals: Totals, refused: u64) {
-        self.head.get_or_insert_with(|| stretch.clone());
-        self.tail = Some(stretch);
+    pub(super) fn mark_stored(&mut self, range: InputRange, totals: ImportTotals, rejected: u64) {
+        self.head.get_or_insert_with(|| range.clone());
+        self.tail = Some(range);
         self.totals = totals;
-        self.refused += refused;
+        self.refused += rejected;
         self.passed_over = None;
     }
 
@@ -129,35 +129,35 @@ impl ImportState {
     ///
     /// It is saved before the rest is sent. When the answer to that gets lost, the rest alone can be sent again: together with what
     /// was refused it would be no repeat of what is there, and be taken for another's write.
-    pub(super) fn pass_over(&mut self, batch: &Stretch, lines: impl Iterator<Item = u64>) {
+    pub(super) fn skip_lines(&mut self, batch: &InputRange, lines: impl Iterator<Item = u64>) {
         let before = self
             .passed_over
             .take()
-            .filter(|passed| passed.batch == *batch)
-            .map_or_else(Vec::new, |passed| passed.lines);
-        self.passed_over = Some(PassedOver {
+            .filter(|skipped| skipped.batch == *batch)
+            .map_or_else(Vec::new, |skipped| skipped.lines);
+        self.passed_over = Some(SkippedLines {
             batch: batch.clone(),
             lines: before.into_iter().chain(lines).collect(),
         });
     }
 
     /// The lines of a batch that are passed over.
-    pub(super) fn passed_over(&self, batch: &Stretch) -> Vec<u64> {
+    pub(super) fn skipped_lines(&self, batch: &InputRange) -> Vec<u64> {
         self.passed_over
             .as_ref()
-            .filter(|passed| passed.batch == *batch)
-            .map_or_else(Vec::new, |passed| passed.lines.clone())
+            .filter(|skipped| skipped.batch == *batch)
+            .map_or_else(Vec::new, |skipped| skipped.lines.clone())
     }
 
     /// What was read up to there, whatever the server said of it.
-    pub(super) const fn read(&self) -> Totals {
+    pub(super) const fn input_totals(&self) -> ImportTotals {
         self.totals
     }
 
     /// What became of it.
-    pub(super) fn totals(&self) -> Totals {
-        let Totals { entries, skipped, .. } = self.totals;
-        Totals {
+    pub(super) fn totals(&self) -> ImportTotals {
+        let ImportTotals { entries, skipped, .. } = self.totals;
+        ImportTotals {
             entries: entries.saturating_sub(self.refused),
             skipped: skipped + self.refused,
             ..self.totals
@@ -185,12 +185,12 @@ impl ImportState {
     }
 
     /// Brings the input to where the import broke off. It must be the input that was imported so far.
-    pub(super) fn find_place(&self, input: &mut Input) -> anyhow::Result<()> {
+    pub(super) fn seek_to_offset(&self, input: &mut Input) -> anyhow::Result<()> {
         let (Some(head), Some(tail)) = (&self.head, &self.tail) else { return Ok(()) };
-        let mut same = is_next(input, head)?;
+        let mut same = next_bytes_match(input, head)?;
         if same && tail.from >= head.to {
             input.skip(tail.from - head.to)?;
-            same = is_next(input, tail)?;
+            same = next_bytes_match(input, tail)?;
         }
         ensure!(
             same,
@@ -200,7 +200,7 @@ impl ImportState {
     }
 }
 
-fn is_next(input: &mut Input, stretch: &Stretch) -> io::Result<bool> {
-    let (hash, whole) = input.hash(stretch.to - stretch.from)?;
-    Ok(whole && hash.to_hex().as_str() == stretch.blake3)
+fn next_bytes_match(input: &mut Input, range: &InputRange) -> io::Result<bool> {
+    let (hash, is_complete) = input.hash(range.to - range.from)?;
+    Ok(is_complete && hash.to_hex().as_str() == range.blake3)
 }

@@ -2,26 +2,30 @@
 //!
 //! `docs/guides/import-export.md` describes them. The data browser follows them too, and `crates/kvstore/tests/tables.json` holds both to the same cases.
 
-pub(crate) mod guard;
-pub(crate) mod member;
+pub(crate) mod csv_escape;
+pub(crate) mod field;
 pub(crate) mod number;
 
-use self::number::Decimal;
+use self::number::DecimalSeparator;
 
 /// What the columns of a table with a column for each member begin with, if they are not members.
-pub(crate) const RESERVED: &str = "kv:";
+pub(crate) const RESERVED_PREFIX: &str = "kv:";
 
 /// The delimiter and decimal separator of a CSV file. `None` selects the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Dialect {
     pub delimiter: Option<u8>,
-    pub decimal: Option<Decimal>,
+    pub decimal: Option<DecimalSeparator>,
 }
 
 impl Dialect {
     /// The decimal sign of a table with this delimiter.
-    pub(crate) fn decimal(self, delimiter: u8) -> Decimal {
-        self.decimal.unwrap_or(if delimiter == b';' { Decimal::Comma } else { Decimal::Point })
+    pub(crate) fn decimal(self, delimiter: u8) -> DecimalSeparator {
+        self.decimal.unwrap_or(if delimiter == b';' {
+            DecimalSeparator::Comma
+        } else {
+            DecimalSeparator::Point
+        })
     }
 }
 

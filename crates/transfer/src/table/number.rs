@@ -11,13 +11,13 @@ const EXACT_ERROR_MAX: f64 = 1e-14;
 
 /// The decimal separator of the numbers in a CSV file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decimal {
+pub enum DecimalSeparator {
     Point,
     Comma,
 }
 
-impl Decimal {
-    pub(crate) const fn sign(self) -> &'static str {
+impl DecimalSeparator {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Point => ".",
             Self::Comma => ",",
@@ -26,7 +26,7 @@ impl Decimal {
 
     /// A JSON number as a cell.
     pub(crate) fn write(self, number: &str) -> String {
-        number.replace('.', self.sign())
+        number.replace('.', self.as_str())
     }
 
     /// A cell as a JSON number with the same digits; `None` where it is no number.
@@ -36,7 +36,7 @@ impl Decimal {
     pub(crate) fn read(self, cell: &str) -> Result<Option<String>, String> {
         let cell = cell.trim();
         let cell = cell.strip_prefix('+').unwrap_or(cell);
-        if is_ambiguous(cell) && !cell.contains(self.sign()) {
+        if is_ambiguous(cell) && !cell.contains(self.as_str()) {
             return Err(format!(
                 "{cell} may have thousands or decimals; save numbers without a sign for thousands, or give --decimal"
             ));
@@ -52,13 +52,13 @@ impl Decimal {
 
 /// Whether a text is a number of JSON.
 pub(crate) fn is_number(text: &str) -> bool {
-    text.starts_with(|sign: char| sign == '-' || sign.is_ascii_digit())
+    text.starts_with(|character: char| character == '-' || character.is_ascii_digit())
         && serde_json::from_str::<&RawValue>(text)
             .is_ok_and(|number| number.get().len() == text.len())
 }
 
 /// Whether a text is an amount, which is to be added up, and not an identifier.
-pub(crate) fn is_amount(text: &str) -> bool {
+pub(crate) fn is_quantity(text: &str) -> bool {
     is_number(text)
         && !text.contains(['e', 'E'])
         && (text.contains('.') || digits(text) <= EXACT_DIGITS_MAX)
@@ -76,7 +76,7 @@ pub(crate) fn is_plain(number: &str) -> bool {
 }
 
 /// Whether a cell is what a spreadsheet makes of this number of JSON, and not another number that a person entered.
-pub(crate) fn is_respelling(cell: &str, number: &str) -> bool {
+pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
     let cell = cell.trim().replace(',', ".");
     if cell == number {
         return true;
@@ -102,7 +102,7 @@ pub(crate) fn is_respelling(cell: &str, number: &str) -> bool {
 }
 
 /// Whether a cell is a long whole number of which a spreadsheet has kept the first digits alone: `1.23457E+11`.
-pub(crate) fn is_shortened(cell: &str) -> bool {
+pub(crate) fn is_rounded_integer(cell: &str) -> bool {
     let Some((mantissa, exponent)) = cell.split_once("E+") else { return false };
     mantissa.split_once(['.', ',']).is_some_and(|(first, rest)| {
         first.len() == 1 && [first, rest, exponent].into_iter().all(is_digits)
@@ -111,18 +111,19 @@ pub(crate) fn is_shortened(cell: &str) -> bool {
 
 /// `1,234` or `1.234`.
 fn is_ambiguous(cell: &str) -> bool {
-    let Some((whole, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ',']) else {
+    let Some((integer_part, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ','])
+    else {
         return false;
     };
-    is_digits(whole)
-        && whole.len() <= 3
-        && !whole.starts_with('0')
+    is_digits(integer_part)
+        && integer_part.len() <= 3
+        && !integer_part.starts_with('0')
         && is_digits(rest)
         && rest.len() == 3
 }
 
 fn is_digits(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|sign| sign.is_ascii_digit())
+    !text.is_empty() && text.bytes().all(|character| character.is_ascii_digit())
 }
 
 fn digits(number: &str) -> usize {

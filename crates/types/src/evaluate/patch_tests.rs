@@ -53,10 +53,10 @@ fn values(outcome: &Outcome) -> Vec<(usize, &str)> {
 }
 
 #[test]
-fn a_patch_is_made_of_what_is_stored_or_says_why_it_is_not() {
+fn patch_applies_to_stored_value_or_reports_reason() {
     let text = Value::from("text");
     let long = format!(r#"{{"a":"{}"}}"#, "b".repeat(40));
-    for (edit, present, expected) in [
+    for (edit, stored_value, expected) in [
         (Edit::Increment(2), None, Ok("2")),
         (Edit::Increment(2), Some(json(" 40 ")), Ok("42")),
         (Edit::Increment(-2), Some(json("1")), Ok("-1")),
@@ -74,16 +74,16 @@ fn a_patch_is_made_of_what_is_stored_or_says_why_it_is_not() {
         (Edit::Keep, Some(text), Ok("text")),
         (Edit::Keep, None, Err(Unfit::Absent)),
     ] {
-        let what = format!("{edit:?} of {present:?}");
+        let case = format!("{edit:?} of {stored_value:?}");
         let batch = WriteBatch::one(patch("a", edit), None);
         let evaluation = evaluate_over(
             &batch,
-            present.as_ref().and(stored(None)),
-            &present.clone().unwrap_or_default(),
+            stored_value.as_ref().and(stored(None)),
+            &stored_value.clone().unwrap_or_default(),
         );
         match expected {
             Ok(value) => {
-                assert_eq!(values(&evaluation.outcome), [(0, value)], "{what}");
+                assert_eq!(values(&evaluation.outcome), [(0, value)], "{case}");
                 let written = evaluation
                     .changes
                     .first()
@@ -92,23 +92,23 @@ fn a_patch_is_made_of_what_is_stored_or_says_why_it_is_not() {
                 assert_eq!(
                     (&*written.1.bytes, written.0.value_len),
                     (value.as_bytes(), value.len() as u64),
-                    "{what}"
+                    "{case}"
                 );
             }
             Err(reason) => {
                 assert_eq!(
                     evaluation.outcome,
                     Outcome::Unfit(vec![UnfitItem { index: 0, reason }]),
-                    "{what}"
+                    "{case}"
                 );
-                assert!(evaluation.changes.is_empty() && evaluation.record.is_none(), "{what}");
+                assert!(evaluation.changes.is_empty() && evaluation.record.is_none(), "{case}");
             }
         }
     }
 }
 
 #[test]
-fn a_patch_that_does_not_fit_stops_the_batch_and_is_named() {
+fn inapplicable_patch_fails_batch_and_reports_its_index() {
     let put =
         Item { mutation: Mutation::Put { value: "v".into(), ttl: None }, ..patch("a", Edit::Keep) };
     let batch = WriteBatch::new(
@@ -117,17 +117,20 @@ fn a_patch_that_does_not_fit_stops_the_batch_and_is_named() {
     )
     .unwrap();
     let evaluation = evaluate_over(&batch, None, &Value::default());
-    let unfit = [2, 3].map(|index| UnfitItem { index, reason: Unfit::Absent });
-    assert_eq!((evaluation.outcome, evaluation.changes), (Outcome::Unfit(unfit.to_vec()), vec![]));
+    let rejected_patches = [2, 3].map(|index| UnfitItem { index, reason: Unfit::Absent });
+    assert_eq!(
+        (evaluation.outcome, evaluation.changes),
+        (Outcome::Unfit(rejected_patches.to_vec()), vec![])
+    );
 }
 
 #[test]
-fn conditions_come_before_what_does_not_fit_and_no_value_is_read_for_them() {
+fn conditions_are_checked_before_patch_values_are_read() {
     let item = Item { condition: Some(Condition::Absent), ..merge("a", "{}") };
     let batch = WriteBatch::one(item, None);
-    let refused =
+    let evaluation =
         evaluate(&batch, &[stored(None)], |_| Err("it was read"), None, REVISION, STAMP).unwrap();
-    assert!(matches!(refused.outcome, Outcome::ConditionFailed(_)), "{:?}", refused.outcome);
+    assert!(matches!(evaluation.outcome, Outcome::ConditionFailed(_)), "{:?}", evaluation.outcome);
     let plain = WriteBatch::one(merge("a", "{}"), None);
     assert_eq!(
         evaluate(&plain, &[stored(None)], |_| Err("it was read"), None, REVISION, STAMP),
@@ -136,7 +139,7 @@ fn conditions_come_before_what_does_not_fit_and_no_value_is_read_for_them() {
 }
 
 #[test]
-fn an_expired_entry_counts_from_nothing_and_has_no_expiry_to_keep() {
+fn incrementing_expired_entry_starts_at_zero_without_expiry() {
     let batch = WriteBatch::one(patch("a", Edit::Increment(1)), None);
     let evaluation = evaluate_over(&batch, stored(Some(STAMP)), &json("40"));
     assert_eq!(values(&evaluation.outcome), [(0, "1")]);
@@ -148,7 +151,7 @@ fn an_expired_entry_counts_from_nothing_and_has_no_expiry_to_keep() {
 }
 
 #[test]
-fn the_expiry_stays_or_changes_alone() {
+fn patch_keeps_or_changes_expiry_without_editing_value() {
     let soon = Some(STAMP.plus_seconds(5));
     for (expiry, expected) in [
         (Expiry::Keep, soon),
@@ -161,15 +164,15 @@ fn the_expiry_stays_or_changes_alone() {
             IdempotencyKey::new("once").ok(),
         );
         let first = evaluate_over(&batch, stored(soon), &"text".into());
-        let Outcome::Applied(answer) = first.outcome else { panic!("it was applied") };
-        assert_eq!(answer.items[0].header.unwrap().expires_at, expected, "{expiry:?}");
-        let repeat = first.record.unwrap().replay(&batch);
-        assert_eq!(repeat.items[0].header.unwrap().expires_at, expected, "{expiry:?} at a repeat");
+        let Outcome::Applied(original) = first.outcome else { panic!("it was applied") };
+        assert_eq!(original.items[0].header.unwrap().expires_at, expected, "{expiry:?}");
+        let retry = first.record.unwrap().replay(&batch);
+        assert_eq!(retry.items[0].header.unwrap().expires_at, expected, "{expiry:?} at a repeat");
     }
 }
 
 #[test]
-fn an_initial_time_to_live_counts_where_the_entry_is_made() {
+fn initial_ttl_applies_only_when_increment_creates_entry() {
     let soon = Some(STAMP.plus_seconds(5));
     let edit = Edit::IncrementFor { by: 2, initial_ttl: Ttl::from_seconds(60).unwrap() };
     for (before, expected) in
@@ -178,55 +181,55 @@ fn an_initial_time_to_live_counts_where_the_entry_is_made() {
         let batch = WriteBatch::one(patch("a", edit.clone()), IdempotencyKey::new("once").ok());
         let first = evaluate_over(&batch, before, &json("40"));
         assert_eq!(values(&first.outcome), [(0, if before.is_none() { "2" } else { "42" })]);
-        let Outcome::Applied(answer) = first.outcome else { panic!("it was applied") };
-        let repeat = first.record.unwrap().replay(&batch);
-        for (Applied { items, .. }, what) in [(answer, "first"), (repeat, "repeat")] {
-            assert_eq!(items[0].header.unwrap().expires_at, expected, "{what} over {before:?}");
+        let Outcome::Applied(original) = first.outcome else { panic!("it was applied") };
+        let retry = first.record.unwrap().replay(&batch);
+        for (Applied { items, .. }, case) in [(original, "first"), (retry, "repeat")] {
+            assert_eq!(items[0].header.unwrap().expires_at, expected, "{case} over {before:?}");
         }
     }
 }
 
 #[test]
-fn a_text_stays_a_text_when_it_is_counted_also_at_a_repeat() {
+fn increment_preserves_media_type_including_on_retry() {
     let plain = Value::from_stored("7".into(), MediaType::new("text/plain;a=\",\"").ok());
-    for texts in
+    for stored_values in
         [[Value::from("1"), json("2"), Value::from("3")], [Value::from("1"), plain, json("3")]]
     {
         let items = ["a", "b", "c"].map(|name| patch(name, Edit::Increment(1))).to_vec();
         let batch = WriteBatch::new(items, IdempotencyKey::new("once").ok()).unwrap();
-        let place = |key: &Key| usize::from(key.as_bytes()[0] - b'a');
+        let key_index = |key: &Key| usize::from(key.as_bytes()[0] - b'a');
         let first = evaluate::<()>(
             &batch,
             &[stored(None); 3],
-            |key| Ok(texts[place(key)].clone()),
+            |key| Ok(stored_values[key_index(key)].clone()),
             None,
             REVISION,
             STAMP,
         )
         .unwrap();
-        let Outcome::Applied(answer) = first.outcome else { panic!("it was applied") };
+        let Outcome::Applied(original) = first.outcome else { panic!("it was applied") };
         let types = |values: &[(usize, Value)]| {
             values.iter().map(|(_, value)| value.media_type.clone()).collect::<Vec<_>>()
         };
         assert_eq!(
-            types(&answer.values),
-            texts.iter().map(|value| value.media_type.clone()).collect::<Vec<_>>()
+            types(&original.values),
+            stored_values.iter().map(|value| value.media_type.clone()).collect::<Vec<_>>()
         );
         let record = IdempotencyRecord::decode(&first.record.unwrap().encode()).unwrap();
-        assert_eq!(record.replay(&batch).values, answer.values);
+        assert_eq!(record.replay(&batch).values, original.values);
     }
 }
 
 /// The request says by how much, and not to what.
 #[test]
-fn a_repeat_is_told_the_numbers_of_its_increments() {
+fn retry_returns_original_increment_results() {
     let items =
         vec![patch("a", Edit::Increment(1)), merge("b", "{}"), patch("c", Edit::Increment(-50))];
     let batch = WriteBatch::new(items, IdempotencyKey::new("once").ok()).unwrap();
     let first = evaluate_over(&batch, stored(None), &json("41"));
     assert_eq!(values(&first.outcome), [(0, "42"), (1, "{}"), (2, "-9")]);
     let record = IdempotencyRecord::decode(&first.record.unwrap().encode()).unwrap();
-    let repeat = evaluate(
+    let retry = evaluate(
         &batch,
         &[None, None, None],
         |_| Err("it was read"),
@@ -235,8 +238,8 @@ fn a_repeat_is_told_the_numbers_of_its_increments() {
         STAMP.next(),
     )
     .unwrap();
-    assert_eq!(values(&repeat.outcome), [(0, "42"), (2, "-9")]);
-    let Outcome::Applied(Applied { replayed: true, items, .. }) = repeat.outcome else {
+    assert_eq!(values(&retry.outcome), [(0, "42"), (2, "-9")]);
+    let Outcome::Applied(Applied { replayed: true, items, .. }) = retry.outcome else {
         panic!("it was repeated")
     };
     assert_eq!(
@@ -246,7 +249,7 @@ fn a_repeat_is_told_the_numbers_of_its_increments() {
 }
 
 #[test]
-fn other_patches_are_other_requests() {
+fn different_patches_have_different_request_hashes() {
     let set = |ttl| {
         Mutation::Patch(Patch { edit: Edit::Keep, expiry: Expiry::Set(ttl), value_bytes_max: 40 })
     };

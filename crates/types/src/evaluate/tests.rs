@@ -49,10 +49,10 @@ fn evaluate<'a>(
 }
 
 #[test]
-fn each_mutation_of_each_state_under_each_condition() {
+fn put_and_delete_outcomes_for_each_state_and_condition() {
     let live = Some(stored(None));
-    let ending = Some(stored(Some(STAMP.next())));
-    let ended = Some(stored(Some(STAMP)));
+    let about_to_expire = Some(stored(Some(STAMP.next())));
+    let expired = Some(stored(Some(STAMP)));
     let (absent, present) = (Some(Condition::Absent), Some(Condition::Present));
     let (same, other) =
         (Some(Condition::Revision(Revision(7))), Some(Condition::Revision(Revision(8))));
@@ -72,31 +72,31 @@ fn each_mutation_of_each_state_under_each_condition() {
         ("a live entry", live, present, Ok(Updated), Ok(Deleted)),
         ("a live entry", live, same, Ok(Updated), Ok(Deleted)),
         ("a live entry", live, other, Err(true), Err(true)),
-        ("an entry in its last microsecond", ending, None, Ok(Updated), Ok(Deleted)),
-        ("an entry in its last microsecond", ending, absent, Err(true), Err(true)),
-        ("an entry in its last microsecond", ending, present, Ok(Updated), Ok(Deleted)),
-        ("an entry in its last microsecond", ending, same, Ok(Updated), Ok(Deleted)),
-        ("an entry in its last microsecond", ending, other, Err(true), Err(true)),
-        ("an expired entry", ended, None, Ok(Created), Err(false)),
-        ("an expired entry", ended, absent, Ok(Created), Err(false)),
-        ("an expired entry", ended, present, Err(true), Err(true)),
-        ("an expired entry", ended, same, Err(true), Err(true)),
-        ("an expired entry", ended, other, Err(true), Err(true)),
+        ("an entry in its last microsecond", about_to_expire, None, Ok(Updated), Ok(Deleted)),
+        ("an entry in its last microsecond", about_to_expire, absent, Err(true), Err(true)),
+        ("an entry in its last microsecond", about_to_expire, present, Ok(Updated), Ok(Deleted)),
+        ("an entry in its last microsecond", about_to_expire, same, Ok(Updated), Ok(Deleted)),
+        ("an entry in its last microsecond", about_to_expire, other, Err(true), Err(true)),
+        ("an expired entry", expired, None, Ok(Created), Err(false)),
+        ("an expired entry", expired, absent, Ok(Created), Err(false)),
+        ("an expired entry", expired, present, Err(true), Err(true)),
+        ("an expired entry", expired, same, Err(true), Err(true)),
+        ("an expired entry", expired, other, Err(true), Err(true)),
     ];
-    for (name, current, condition, of_put, of_delete) in table {
+    for (name, current, condition, expected_put, expected_delete) in table {
         for (item, expected) in
-            [(put("a", None, condition), of_put), (delete("a", condition), of_delete)]
+            [(put("a", None, condition), expected_put), (delete("a", condition), expected_delete)]
         {
-            let what = format!("{name}, {condition:?}, {:?}", item.mutation);
+            let case = format!("{name}, {condition:?}, {:?}", item.mutation);
             let batch = WriteBatch::one(item, None);
             let evaluation = evaluate(&batch, &[current], None, REVISION, STAMP);
             match expected {
                 Ok(kind) => {
-                    assert_eq!(applied(&evaluation).items[0].kind, kind, "{what}");
-                    assert_eq!(evaluation.changes.len(), 1, "{what}: one change");
+                    assert_eq!(applied(&evaluation).items[0].kind, kind, "{case}");
+                    assert_eq!(evaluation.changes.len(), 1, "{case}: one change");
                     assert_eq!(
                         evaluation.changes[0].before, current,
-                        "{what}: what must go is what is stored, expired or not"
+                        "{case}: what must go is what is stored, expired or not"
                     );
                 }
                 Err(true) => {
@@ -104,18 +104,18 @@ fn each_mutation_of_each_state_under_each_condition() {
                     assert_eq!(
                         evaluation.outcome,
                         Outcome::ConditionFailed(vec![FailedCondition { index: 0, current }]),
-                        "{what}"
+                        "{case}"
                     );
                     assert!(
                         evaluation.changes.is_empty() && evaluation.record.is_none(),
-                        "{what}: nothing to store"
+                        "{case}: nothing to store"
                     );
                 }
                 Err(false) => {
-                    assert_eq!(evaluation.outcome, Outcome::Unchanged, "{what}");
+                    assert_eq!(evaluation.outcome, Outcome::Unchanged, "{case}");
                     assert!(
                         evaluation.changes.is_empty() && evaluation.record.is_none(),
-                        "{what}: nothing to store"
+                        "{case}: nothing to store"
                     );
                 }
             }
@@ -124,7 +124,7 @@ fn each_mutation_of_each_state_under_each_condition() {
 }
 
 #[test]
-fn headers_of_a_creation_an_update_and_a_new_life() {
+fn headers_after_create_update_and_recreate() {
     let put_ttl = WriteBatch::one(put("a", Some(10), None), None);
     let header = |current| {
         applied(&evaluate(&put_ttl, &[current], None, REVISION, STAMP)).items[0].header.unwrap()
@@ -156,7 +156,7 @@ fn headers_of_a_creation_an_update_and_a_new_life() {
 }
 
 #[test]
-fn a_batch_keeps_the_order_of_its_items_and_names_every_failed_one() {
+fn batch_preserves_item_order_and_reports_all_failed_conditions() {
     let items =
         vec![put("a", None, None), delete("b", None), delete("c", None), put("d", None, None)];
     let batch = WriteBatch::new(items, None).unwrap();
@@ -196,30 +196,30 @@ fn a_batch_keeps_the_order_of_its_items_and_names_every_failed_one() {
 }
 
 #[test]
-fn idempotency_comes_before_conditions_and_ends_with_its_record() {
-    let once = || Some(IdempotencyKey::new("once").unwrap());
-    let create = WriteBatch::one(put("a", Some(10), Some(Condition::Absent)), once());
+fn idempotency_record_overrides_conditions_until_it_expires() {
+    let idempotency_key = || Some(IdempotencyKey::new("once").unwrap());
+    let create = WriteBatch::one(put("a", Some(10), Some(Condition::Absent)), idempotency_key());
     let first = evaluate(&create, &[None], None, REVISION, STAMP);
     let record = first.record.clone().expect("an applied batch with a key leaves a record");
-    let answer = Applied { replayed: true, ..applied(&first) };
+    let original = Applied { replayed: true, ..applied(&first) };
 
     let later = STAMP.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
     let just_before = Timestamp::from_micros(later.as_micros() - 1);
     for (current, stamp) in [(None, STAMP.next()), (Some(stored(None)), just_before)] {
-        let repeat = evaluate(&create, &[current], Some(&record), Revision(60), stamp);
-        assert_eq!(repeat.outcome, Outcome::Applied(answer.clone()), "a repeat over {current:?}");
-        assert!(repeat.changes.is_empty() && repeat.record.is_none(), "a repeat changes nothing");
+        let retry = evaluate(&create, &[current], Some(&record), Revision(60), stamp);
+        assert_eq!(retry.outcome, Outcome::Applied(original.clone()), "a repeat over {current:?}");
+        assert!(retry.changes.is_empty() && retry.record.is_none(), "a repeat changes nothing");
     }
-    let other = WriteBatch::one(put("a", Some(11), Some(Condition::Absent)), once());
+    let other = WriteBatch::one(put("a", Some(11), Some(Condition::Absent)), idempotency_key());
     assert_eq!(
         evaluate(&other, &[None], Some(&record), Revision(60), just_before).outcome,
         Outcome::IdempotencyMismatch
     );
 
-    let anew = evaluate(&other, &[None], Some(&record), Revision(60), later);
-    assert!(!applied(&anew).replayed, "an ended record does not count");
+    let after_expiry = evaluate(&other, &[None], Some(&record), Revision(60), later);
+    assert!(!applied(&after_expiry).replayed, "an ended record does not count");
     assert_eq!(
-        anew.record.map(|record| record.revision),
+        after_expiry.record.map(|record| record.revision),
         Some(Revision(60)),
         "and gives way to a new one"
     );
@@ -231,7 +231,7 @@ fn idempotency_comes_before_conditions_and_ends_with_its_record() {
 
 /// It was refused after an upgrade with the advice to use another key, which would have applied it twice.
 #[test]
-fn a_repeat_of_a_write_whose_record_knows_no_media_type_gets_its_first_answer() {
+fn retry_matches_record_hashed_without_media_type() {
     let batch = |text: &'static str, media_type: Option<&str>| {
         let value = Value::from_stored(
             text.into(),
@@ -245,66 +245,72 @@ fn a_repeat_of_a_write_whose_record_knows_no_media_type_gets_its_first_answer() 
     let record =
         |batch: &WriteBatch| evaluate(batch, &[None], None, REVISION, STAMP).record.unwrap();
     let (untyped, typed) = (record(&batch("x", None)), record(&batch("x", Some("text/plain"))));
-    let repeat = |record: &IdempotencyRecord, batch: &WriteBatch| {
+    let is_replayed = |record: &IdempotencyRecord, batch: &WriteBatch| {
         matches!(
             evaluate(batch, &[None], Some(record), Revision(60), STAMP.next()).outcome,
             Outcome::Applied(Applied { replayed: true, .. })
         )
     };
-    assert!(repeat(&untyped, &batch("x", Some("text/plain"))));
-    assert!(!repeat(&untyped, &batch("y", Some("text/plain"))), "another value is another request");
-    assert!(repeat(&typed, &batch("x", Some("text/plain"))));
+    assert!(is_replayed(&untyped, &batch("x", Some("text/plain"))));
     assert!(
-        !repeat(&typed, &batch("x", Some("image/png"))) && !repeat(&typed, &batch("x", None)),
+        !is_replayed(&untyped, &batch("y", Some("text/plain"))),
+        "another value is another request"
+    );
+    assert!(is_replayed(&typed, &batch("x", Some("text/plain"))));
+    assert!(
+        !is_replayed(&typed, &batch("x", Some("image/png")))
+            && !is_replayed(&typed, &batch("x", None)),
         "another type is, too"
     );
 }
 
 /// A repeat of a delete that had found nothing deleted what somebody had stored since.
 #[test]
-fn a_batch_that_changed_nothing_is_remembered_under_its_key() {
-    let once = || Some(IdempotencyKey::new("once").unwrap());
-    let idle =
-        WriteBatch::new(vec![delete("a", None), check("b", Some(Condition::Present))], once())
-            .unwrap();
-    let first = evaluate(&idle, &[None, Some(stored(None))], None, REVISION, STAMP);
-    let answer = applied(&first);
+fn no_op_batch_is_recorded_under_its_idempotency_key() {
+    let idempotency_key = || Some(IdempotencyKey::new("once").unwrap());
+    let no_op = WriteBatch::new(
+        vec![delete("a", None), check("b", Some(Condition::Present))],
+        idempotency_key(),
+    )
+    .unwrap();
+    let first = evaluate(&no_op, &[None, Some(stored(None))], None, REVISION, STAMP);
+    let original = applied(&first);
     assert_eq!(
-        answer.items.iter().map(|item| item.kind).collect::<Vec<_>>(),
+        original.items.iter().map(|item| item.kind).collect::<Vec<_>>(),
         [Kind::Missing, Kind::Checked]
     );
     assert!(first.changes.is_empty(), "no key is touched");
-    let repeat = evaluate(
-        &idle,
+    let retry = evaluate(
+        &no_op,
         &[Some(stored(None)), None],
         first.record.as_ref(),
         Revision(60),
         STAMP.next(),
     );
-    assert_eq!(repeat.outcome, Outcome::Applied(Applied { replayed: true, ..answer }));
-    assert!(repeat.changes.is_empty() && repeat.record.is_none());
+    assert_eq!(retry.outcome, Outcome::Applied(Applied { replayed: true, ..original }));
+    assert!(retry.changes.is_empty() && retry.record.is_none());
 }
 
 #[test]
-fn a_check_holds_or_stops_the_batch_and_changes_nothing() {
+fn check_item_guards_batch_without_changing_its_key() {
     let batch = |condition| {
         WriteBatch::new(vec![put("a", None, None), check("b", Some(condition))], None).unwrap()
     };
     let current = [None, Some(stored(None))];
-    let holds = batch(Condition::Revision(Revision(7)));
-    let evaluation = evaluate(&holds, &current, None, REVISION, STAMP);
+    let passing = batch(Condition::Revision(Revision(7)));
+    let evaluation = evaluate(&passing, &current, None, REVISION, STAMP);
     assert_eq!(applied(&evaluation).items[1], ItemOutcome { kind: Kind::Checked, header: None });
     assert_eq!(evaluation.changes.len(), 1, "the key that was checked is left alone");
-    let fails = batch(Condition::Absent);
+    let failing = batch(Condition::Absent);
     let failed = vec![FailedCondition { index: 1, current: current[1] }];
     assert_eq!(
-        evaluate(&fails, &current, None, REVISION, STAMP).outcome,
+        evaluate(&failing, &current, None, REVISION, STAMP).outcome,
         Outcome::ConditionFailed(failed)
     );
 }
 
 #[test]
-fn an_update_keeps_the_expiry_and_so_does_its_repeat() {
+fn update_and_its_retry_preserve_expiry() {
     let expiring = Some(stored(Some(STAMP.plus_seconds(5))));
     let update = |value: &'static str| {
         let item = Item {
@@ -317,11 +323,11 @@ fn an_update_keeps_the_expiry_and_so_does_its_repeat() {
     };
     let (first, again) = (update("7"), update("8"));
     let first = evaluate(&first, &[expiring], None, REVISION, STAMP);
-    let answer = applied(&first);
-    assert_eq!(answer.items[0].header.unwrap().expires_at, Some(STAMP.plus_seconds(5)));
+    let original = applied(&first);
+    assert_eq!(original.items[0].header.unwrap().expires_at, Some(STAMP.plus_seconds(5)));
     let record = IdempotencyRecord::decode(&first.record.unwrap().encode()).unwrap();
-    let repeat = evaluate(&again, &[Some(stored(None))], Some(&record), Revision(60), STAMP.next());
-    assert_eq!(repeat.outcome, Outcome::Applied(Applied { replayed: true, ..answer }));
+    let retry = evaluate(&again, &[Some(stored(None))], Some(&record), Revision(60), STAMP.next());
+    assert_eq!(retry.outcome, Outcome::Applied(Applied { replayed: true, ..original }));
     let plain = WriteBatch::one(
         Item { key: key("a"), mutation: Mutation::Update { value: "7".into() }, condition: None },
         None,
@@ -333,16 +339,16 @@ fn an_update_keeps_the_expiry_and_so_does_its_repeat() {
 }
 
 #[test]
-fn only_an_applied_batch_leaves_a_record() {
-    let once = || Some(IdempotencyKey::new("once").unwrap());
-    let failing = WriteBatch::one(put("a", None, Some(Condition::Present)), once());
+fn only_applied_batches_produce_idempotency_records() {
+    let idempotency_key = || Some(IdempotencyKey::new("once").unwrap());
+    let failing = WriteBatch::one(put("a", None, Some(Condition::Present)), idempotency_key());
     assert_eq!(evaluate(&failing, &[None], None, REVISION, STAMP).record, None);
     let plain = WriteBatch::one(put("a", None, None), None);
     assert_eq!(evaluate(&plain, &[None], None, REVISION, STAMP).record, None, "no key, no record");
 }
 
 #[test]
-fn stamps_follow_the_proposal_but_never_the_clock_back() {
+fn timestamps_follow_proposal_time_but_never_decrease() {
     let at = Timestamp::from_micros;
     assert_eq!(next_stamp(at(10), at(20)), at(20));
     assert_eq!(next_stamp(at(10), at(11)), at(11));
@@ -352,7 +358,7 @@ fn stamps_follow_the_proposal_but_never_the_clock_back() {
 }
 
 #[test]
-fn the_hash_tells_requests_apart_that_differ_in_anything() {
+fn different_requests_have_different_hashes() {
     use crate::RequestHash;
     let typed =
         |media_type| Value::from_stored("value".into(), crate::MediaType::new(media_type).ok());

@@ -78,7 +78,7 @@ fn format_1_is_read_and_written_byte_for_byte() {
 }
 
 #[test]
-fn what_is_cut_short_too_long_or_of_another_format_is_refused() {
+fn truncated_overlong_and_unknown_format_records_are_rejected() {
     for end in 0..HEADER_1.len() {
         assert_eq!(
             Header::decode(&mut &HEADER_1[..end]),
@@ -152,7 +152,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_header_comes_back_and_leaves_what_follows_it(header in header(), after in prop::collection::vec(any::<u8>(), 0..20)) {
+    fn header_round_trips_and_leaves_trailing_bytes(header in header(), after in prop::collection::vec(any::<u8>(), 0..20)) {
         let bytes = [encoded(&header), after.clone()].concat();
         let mut rest = &bytes[..];
         prop_assert_eq!(Header::decode(&mut rest), Ok(header));
@@ -160,7 +160,7 @@ proptest! {
     }
 
     #[test]
-    fn a_record_comes_back(record in record()) {
+    fn record_round_trips(record in record()) {
         prop_assert_eq!(IdempotencyRecord::decode(&record.encode()), Ok(record));
     }
 
@@ -176,7 +176,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_byte_gives_an_error_or_another_record(record in record(), at in any::<prop::sample::Index>(), flip in 1..=255_u8) {
+    fn flipped_byte_never_panics(record in record(), at in any::<prop::sample::Index>(), flip in 1..=255_u8) {
         let mut bytes = record.encode();
         let at = at.index(bytes.len());
         bytes[at] ^= flip;

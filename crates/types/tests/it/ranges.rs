@@ -31,7 +31,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn bounds_hold_exactly_the_keys_of_the_range(
+    fn byte_bounds_select_exactly_the_keys_in_the_range(
         start in prop::option::of(key()), end in prop::option::of(key()), prefix in prop::option::of(text()), key in key(),
     ) {
         let Ok(range) = KeyRange::new(start.clone(), end.clone(), prefix.as_deref()) else {

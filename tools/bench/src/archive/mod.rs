@@ -19,19 +19,19 @@ const DEFAULTS: Defaults = Defaults { rounds: 5, seconds: 12 };
 
 pub(crate) async fn run(settings: &Settings, sizes: &RestoreSizes) -> Result<Report> {
     settings.check_only(&["rates", "restore"])?;
-    let (binary, work) = (kvstore::binary(settings.server.as_deref())?, settings.work_dir()?);
+    let (binary, work_dir) = (kvstore::binary(settings.server.as_deref())?, settings.work_dir()?);
     let schedule = settings.schedule(DEFAULTS);
-    let mut described = settings.described(DEFAULTS);
-    described.push((
+    let mut parameters = settings.describe(DEFAULTS);
+    parameters.push((
         "restored",
         format!("{} MB of values, and {} writes after the snapshot", sizes.data_mb, sizes.writes),
     ));
-    let mut report = Report::new("archive", Machine::here(), settings.purpose(), described);
-    if settings.wants("rates") {
-        rates::measure(&binary, work.path(), schedule, &mut report).await?;
+    let mut report = Report::new("archive", Machine::detect(), settings.purpose(), parameters);
+    if settings.is_selected("rates") {
+        rates::measure(&binary, work_dir.path(), schedule, &mut report).await?;
     }
-    if settings.wants("restore") {
-        restore::measure(&binary, work.path(), sizes, schedule.rounds, &mut report).await?;
+    if settings.is_selected("restore") {
+        restore::measure(&binary, work_dir.path(), sizes, schedule.rounds, &mut report).await?;
     }
     Ok(report)
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::server::{STEP_MAX, until_archived};
+use super::server::{STEP_TIMEOUT, wait_until_archived};
 use crate::{
     kvstore::{Kvstore, Setup},
-    load::{Keys, Load, Operation, Pace, Plan, loader::Loader},
+    load::{KeyDistribution, Load, Operation, Pace, WorkloadSpec, loader::Loader},
     progress::progress,
     report::{Report, median},
     rounds::Schedule,
@@ -18,16 +18,16 @@ use crate::{
 
 pub(super) async fn measure(
     binary: &Path,
-    work: &Path,
+    work_dir: &Path,
     schedule: Schedule,
     report: &mut Report,
 ) -> Result<()> {
     let mut ratios = [(targets::ARCHIVE_GET, Vec::new()), (targets::ARCHIVE_PUT, Vec::new())];
     for round in 0..schedule.rounds {
-        let place = tempfile::tempdir_in(work)?;
+        let archive_dir = tempfile::tempdir_in(work_dir)?;
         let (with, without) = (
-            rates(binary, work, Some(place.path()), schedule),
-            rates(binary, work, None, schedule),
+            rates(binary, work_dir, Some(archive_dir.path()), schedule),
+            rates(binary, work_dir, None, schedule),
         );
         // Each goes first in turn.
         let (with, without) = if round % 2 == 0 {
@@ -42,7 +42,7 @@ pub(super) async fn measure(
         }
     }
     for (target, ratios) in ratios {
-        report.judge(target, median(&ratios), format!("median of the pairs {ratios:.2?}"));
+        report.evaluate(target, median(&ratios), format!("median of the pairs {ratios:.2?}"));
     }
     Ok(())
 }
@@ -50,13 +50,15 @@ pub(super) async fn measure(
 /// GETs and PUTs a second, of a new server.
 async fn rates(
     binary: &Path,
-    work: &Path,
-    place: Option<&Path>,
+    work_dir: &Path,
+    archive_dir: Option<&Path>,
     schedule: Schedule,
 ) -> Result<Vec<f64>> {
-    let settings =
-        place.iter().map(|place| ("KVSTORE_ARCHIVE", place.display().to_string())).collect();
-    let server = Kvstore::start(Setup { binary, work, cgroup: None, settings }).await?;
+    let settings = archive_dir
+        .iter()
+        .map(|archive_dir| ("KVSTORE_ARCHIVE", archive_dir.display().to_string()))
+        .collect();
+    let server = Kvstore::start(Setup { binary, work_dir, cgroup: None, settings }).await?;
     let batch = BATCH_ITEMS as u64;
     Loader {
         port: server.port,
@@ -64,16 +66,20 @@ async fn rates(
         value_bytes: VALUE_BYTES,
         batch,
         connections: 4,
-        limit: STEP_MAX,
+        limit: STEP_TIMEOUT,
     }
     .run()
     .await?;
-    if place.is_some() {
-        until_archived(&server).await?;
+    if archive_dir.is_some() {
+        wait_until_archived(&server).await?;
     }
     let mut rates = Vec::new();
     for operation in [Operation::Get, Operation::Put] {
-        let plan = Plan { operation, keys: Keys::Uniform(keys()), value_bytes: VALUE_BYTES };
+        let plan = WorkloadSpec {
+            operation,
+            keys: KeyDistribution::Uniform(keys()),
+            value_bytes: VALUE_BYTES,
+        };
         let load = Load { server: server.server(), plan, connections: 64, pace: Pace::Closed };
         rates.push(load.run_for(schedule.time).await?.sample()?.per_second);
     }

@@ -15,10 +15,10 @@ use http::Method;
 use kvstore_testkit::Moto;
 use tokio::process::Command;
 
-use super::server::{STEP_MAX, until_archived};
+use super::server::{STEP_TIMEOUT, wait_until_archived};
 use crate::{
     kvstore::{Kvstore, Setup},
-    load::{Keys, Load, Operation, Pace, Plan, Stop, loader::Loader},
+    load::{KeyDistribution, Load, Operation, Pace, RunDeadline, WorkloadSpec, loader::Loader},
     progress::progress,
     report::{Report, median},
     targets,
@@ -45,17 +45,18 @@ pub(crate) struct RestoreSizes {
 
 pub(super) async fn measure(
     binary: &Path,
-    work: &Path,
+    work_dir: &Path,
     sizes: &RestoreSizes,
     rounds: usize,
     report: &mut Report,
 ) -> Result<()> {
     let moto = Moto::start(1_000)?;
-    let (bucket, files, directory) = (moto.new_bucket()?, work.join("files"), work.join("archive"));
+    let (bucket, files, directory) =
+        (moto.new_bucket()?, work_dir.join("files"), work_dir.join("archive"));
     let entries = sizes.data_mb * 1_000_000 / STORED_VALUE_BYTES as u64;
     let mut server = Kvstore::start(Setup {
         binary,
-        work,
+        work_dir,
         cgroup: None,
         settings: vec![(CHANGES_KEPT_MB, "1".into())],
     })
@@ -66,57 +67,57 @@ pub(super) async fn measure(
         value_bytes: STORED_VALUE_BYTES,
         batch: 1_000,
         connections: 4,
-        limit: STEP_MAX,
+        limit: STEP_TIMEOUT,
     }
     .run()
     .await?;
     server.process.stop().await?;
     copy("-a", &server.launch.data_dir, &files).await?;
 
-    let place = format!("s3://{bucket}");
+    let location = format!("s3://{bucket}");
     let archiving =
-        [("KVSTORE_ARCHIVE", place.clone().into()), (CHANGES_KEPT_MB, "1000000".into())];
+        [("KVSTORE_ARCHIVE", location.clone().into()), (CHANGES_KEPT_MB, "1000000".into())];
     server.launch.environment = moto.variables().into_iter().chain(archiving).collect();
     write_after_snapshot(&mut server, entries, sizes.writes).await?;
     server.launch.environment = moto.variables();
-    take_log(&server.launch.data_dir, &files)?;
+    move_log(&server.launch.data_dir, &files)?;
     let download = download(&moto, &bucket, &directory)?;
 
     let (mut copies, mut restores) = (
         Vec::new(),
         [
-            (targets::RESTORE_S3, place.as_ref(), Vec::new()),
+            (targets::RESTORE_S3, location.as_ref(), Vec::new()),
             (targets::RESTORE_DIRECTORY, directory.as_os_str(), Vec::new()),
         ],
     );
     for _ in 0..rounds {
-        copies.push(timed(&mut server, entries, Source::Files(&files)).await?);
-        for (_, place, times) in &mut restores {
-            times.push(timed(&mut server, entries, Source::Archive(place)).await?);
+        copies.push(time_restore(&mut server, entries, RestoreSource::Files(&files)).await?);
+        for (_, location, times) in &mut restores {
+            times.push(time_restore(&mut server, entries, RestoreSource::Archive(location)).await?);
         }
     }
     for (target, _, times) in restores {
         let detail = format!("{times:.1?} s against {copies:.1?} s; {download}");
-        report.judge(target, median(&times) / median(&copies), detail);
+        report.evaluate(target, median(&times) / median(&copies), detail);
     }
     Ok(())
 }
 
 /// Starts the server, and stops it once the writes are archived. The last one is to the key after the loaded ones.
 async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -> Result<()> {
-    server.start_again(0).await?;
-    until_archived(server).await?;
+    server.restart(0).await?;
+    wait_until_archived(server).await?;
     progress!("the snapshot is whole");
-    let plan = Plan {
+    let plan = WorkloadSpec {
         operation: Operation::Put,
-        keys: Keys::Uniform(entries),
+        keys: KeyDistribution::Uniform(entries),
         value_bytes: WRITTEN_VALUE_BYTES,
     };
     let load = Load { server: server.server(), plan, connections: 64, pace: Pace::Closed };
-    let sample = load.run(Stop::after_requests(STEP_MAX, writes)).await?.sample()?;
+    let sample = load.run(RunDeadline::after_requests(STEP_TIMEOUT, writes)).await?.sample()?;
     ensure!(
         sample.requests == writes,
-        "{} of {writes} writes were sent within {STEP_MAX:?}",
+        "{} of {writes} writes were sent within {STEP_TIMEOUT:?}",
         sample.requests
     );
     progress!("{writes} writes, {:.0} a second", sample.per_second);
@@ -127,12 +128,12 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
         Bytes::from(format!(r#"{{"value":"{}"}}"#, value(0, WRITTEN_VALUE_BYTES))),
     )?;
     ensure!(http.send(request).await?.status.is_success(), "the last write was refused");
-    until_archived(server).await?;
+    wait_until_archived(server).await?;
     server.process.stop().await.map(drop)
 }
 
 /// Gives the tables from before the writes the log from after them, so that a start replays all of it.
-fn take_log(after: &Path, before: &Path) -> Result<()> {
+fn move_log(after: &Path, before: &Path) -> Result<()> {
     let log = PathBuf::from(DATABASE).join("wal");
     fs::remove_dir_all(before.join(&log))?;
     fs::rename(after.join(&log), before.join(&log))?;
@@ -141,7 +142,7 @@ fn take_log(after: &Path, before: &Path) -> Result<()> {
 
 /// Copies a bucket to a directory, and says what that took: the S3 server's share in a restore.
 fn download(moto: &Moto, bucket: &str, directory: &Path) -> Result<String> {
-    let (names, begun, mut bytes) = (moto.names(bucket)?, Instant::now(), 0);
+    let (names, started_at, mut bytes) = (moto.names(bucket)?, Instant::now(), 0);
     for name in &names {
         let (path, content) = (directory.join(name), moto.get(bucket, name)?);
         fs::create_dir_all(path.parent().unwrap_or(directory))?;
@@ -152,30 +153,34 @@ fn download(moto: &Moto, bucket: &str, directory: &Path) -> Result<String> {
         "{} objects with {} MB, which moto serves one by one in {:.1?}",
         names.len(),
         bytes / 1_000_000,
-        begun.elapsed()
+        started_at.elapsed()
     ))
 }
 
-enum Source<'a> {
+enum RestoreSource<'a> {
     Files(&'a Path),
     Archive(&'a OsStr),
 }
 
 /// The seconds from an empty directory to the first read of a key.
-async fn timed(server: &mut Kvstore, last_key: u64, source: Source<'_>) -> Result<f64> {
+async fn time_restore(
+    server: &mut Kvstore,
+    last_key: u64,
+    source: RestoreSource<'_>,
+) -> Result<f64> {
     let data_dir = server.launch.data_dir.clone();
     let parent = fs::File::open(data_dir.parent().unwrap_or(&data_dir))?;
     fs::remove_dir_all(&data_dir)?;
     rustix::fs::syncfs(&parent)?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     match source {
-        Source::Files(files) => copy("-r", files, &data_dir).await?,
-        Source::Archive(place) => {
+        RestoreSource::Files(files) => copy("-r", files, &data_dir).await?,
+        RestoreSource::Archive(location) => {
             let mut restore = server.launch.command();
-            succeed(
+            run_checked(
                 restore
                     .arg("restore")
-                    .arg(place)
+                    .arg(location)
                     .arg("--data-dir")
                     .arg(&data_dir)
                     .envs(&server.launch.environment),
@@ -184,19 +189,19 @@ async fn timed(server: &mut Kvstore, last_key: u64, source: Source<'_>) -> Resul
         }
     }
     rustix::fs::syncfs(&parent)?;
-    let filled = begun.elapsed();
-    let started = server.start_again(last_key).await?;
+    let fill_time = started_at.elapsed();
+    let startup_time = server.restart(last_key).await?;
     server.check_entry(last_key, WRITTEN_VALUE_BYTES).await?;
-    progress!("{filled:.1?} to fill the directory, {started:.1?} to start");
+    progress!("{fill_time:.1?} to fill the directory, {startup_time:.1?} to start");
     server.process.kill().await?;
-    Ok((filled + started).as_secs_f64())
+    Ok((fill_time + startup_time).as_secs_f64())
 }
 
 async fn copy(flag: &str, from: &Path, to: &Path) -> Result<()> {
-    succeed(Command::new("cp").args([flag, "--reflink=never"]).args([from, to])).await
+    run_checked(Command::new("cp").args([flag, "--reflink=never"]).args([from, to])).await
 }
 
-async fn succeed(command: &mut Command) -> Result<()> {
+async fn run_checked(command: &mut Command) -> Result<()> {
     let output = command.kill_on_drop(true).output().await?;
     ensure!(
         output.status.success(),

@@ -8,12 +8,12 @@ use serde_json::Value;
 use crate::{kvstore::Kvstore, workload::BASE};
 
 /// The longest load, and the longest wait for an archive.
-pub(super) const STEP_MAX: Duration = Duration::from_secs(3600);
-const POLL: Duration = Duration::from_millis(100);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until a restore would have all writes.
-pub(super) async fn until_archived(server: &Kvstore) -> Result<()> {
-    let begun = Instant::now();
+pub(super) async fn wait_until_archived(server: &Kvstore) -> Result<()> {
+    let started_at = Instant::now();
     loop {
         let health: Value = server.connect().await?.get_json(&format!("{BASE}/health/")).await?;
         let is_restorable =
@@ -24,9 +24,9 @@ pub(super) async fn until_archived(server: &Kvstore) -> Result<()> {
             return Ok(());
         }
         ensure!(
-            health.get("archive").is_some() && begun.elapsed() < STEP_MAX,
+            health.get("archive").is_some() && started_at.elapsed() < STEP_TIMEOUT,
             "the archive does not catch up: {health}"
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

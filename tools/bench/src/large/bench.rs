@@ -1,4 +1,5 @@
-//! `Bench`: the shared context of the larger-than-memory benchmark, and the loading of a server under a memory limit.
+//! `LargeBench`: the shared context of the larger-than-memory benchmark, and the loading of a
+//! server under a memory limit.
 
 use std::{
     path::Path,
@@ -21,30 +22,35 @@ pub(super) const VALUE_BYTES: usize = 200;
 const LOAD_BATCH: u64 = 5_000;
 pub(super) const SMALL_KEYS: u64 = 100_000;
 /// Compaction is over once the total size of the tables has not changed for this long.
-const QUIET: Duration = Duration::from_secs(5);
-const COMPACTION_MAX: Duration = Duration::from_secs(300);
+const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(5);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The context that reads and writes share.
-pub(super) struct Bench<'a> {
+pub(super) struct LargeBench<'a> {
     pub(super) binary: &'a Path,
-    pub(super) work: &'a Path,
+    pub(super) work_dir: &'a Path,
     pub(super) schedule: Schedule,
     pub(super) settings: &'a LargeSettings,
 }
 
-impl Bench<'_> {
+impl LargeBench<'_> {
     pub(super) fn cgroup(&self, name: &str) -> Result<Arc<Cgroup>> {
-        Ok(Arc::new(Cgroup::create(name, self.settings.cap_mb << 20, self.work)?))
+        Ok(Arc::new(Cgroup::create(name, self.settings.cap_mb << 20, self.work_dir)?))
     }
 
-    pub(super) fn load_max(&self) -> Duration {
+    pub(super) fn load_timeout(&self) -> Duration {
         Duration::from_secs(self.settings.load_seconds_max)
     }
 
     /// Starts a server in a cgroup, loads the entries, and waits for compaction to finish.
-    pub(super) async fn loaded(&self, cgroup: &Cgroup, entries: u64) -> Result<Kvstore> {
+    pub(super) async fn start_loaded_server(
+        &self,
+        cgroup: &Cgroup,
+        entries: u64,
+    ) -> Result<Kvstore> {
         let settings = vec![("KVSTORE_MEMORY_MB", self.settings.memory_mb.to_string())];
-        let setup = Setup { binary: self.binary, work: self.work, cgroup: Some(cgroup), settings };
+        let setup =
+            Setup { binary: self.binary, work_dir: self.work_dir, cgroup: Some(cgroup), settings };
         let mut server = Kvstore::start(setup).await?;
         progress!("loading {entries} entries into kvstore");
         let loader = Loader {
@@ -53,29 +59,29 @@ impl Bench<'_> {
             value_bytes: VALUE_BYTES,
             batch: LOAD_BATCH,
             connections: 4,
-            limit: self.load_max(),
+            limit: self.load_timeout(),
         };
-        let took = match loader.run().await {
-            Ok(took) => took,
+        let elapsed = match loader.run().await {
+            Ok(elapsed) => elapsed,
             Err(error) => {
                 // If the server has exited, report that instead of the broken connection.
                 server.process.check_running()?;
                 return Err(error);
             }
         };
-        progress!("{:.0} entries a second", entries as f64 / took.as_secs_f64());
+        progress!("{:.0} entries a second", entries as f64 / elapsed.as_secs_f64());
         wait_for_compaction(&server).await;
         server.check_operations(entries, VALUE_BYTES, 100, 100).await?;
         Ok(server)
     }
 }
 
-/// Waits until compaction is over, or for [`COMPACTION_MAX`].
+/// Waits until compaction is over, or for [`COMPACTION_TIMEOUT`].
 async fn wait_for_compaction(server: &Kvstore) {
     progress!("waiting for compaction to finish");
     let started = Instant::now();
     let (mut last, mut since) = (server.stored_bytes(".sst"), started);
-    while since.elapsed() < QUIET && started.elapsed() < COMPACTION_MAX {
+    while since.elapsed() < COMPACTION_IDLE_TIME && started.elapsed() < COMPACTION_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(250)).await;
         let now = server.stored_bytes(".sst");
         if now != last {

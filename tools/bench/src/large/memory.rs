@@ -13,8 +13,8 @@ use crate::{
 /// Records the peaks of one cgroup, from loading to the last round.
 pub(super) struct MemoryRecorder {
     cgroup: Arc<Cgroup>,
-    watch: MemorySampler,
-    highest_loading: u64,
+    sampler: MemorySampler,
+    peak_outside_rounds: u64,
     /// The peak of each round by workload. Workloads use the memory budget differently, so growth is measured within each.
     loads: Vec<(&'static str, Vec<u64>)>,
 }
@@ -22,65 +22,65 @@ pub(super) struct MemoryRecorder {
 impl MemoryRecorder {
     pub(super) fn start(cgroup: Arc<Cgroup>) -> Self {
         Self {
-            watch: MemorySampler::start(Arc::clone(&cgroup)),
+            sampler: MemorySampler::start(Arc::clone(&cgroup)),
             cgroup,
-            highest_loading: 0,
+            peak_outside_rounds: 0,
             loads: Vec::new(),
         }
     }
 
     /// Ends the loading phase.
-    pub(super) fn loaded(&mut self) {
-        self.highest_loading = self.watch.take_highest();
+    pub(super) fn finish_loading(&mut self) {
+        self.peak_outside_rounds = self.sampler.take_peak();
     }
 
     /// Begins the rounds of another workload. The peak since the last round counts for none of them.
-    pub(super) fn begin(&mut self, load: &'static str) {
-        self.highest_loading = self.highest_loading.max(self.watch.take_highest());
+    pub(super) fn begin_workload(&mut self, load: &'static str) {
+        self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
         self.loads.push((load, Vec::new()));
     }
 
     /// Ends a round.
-    pub(super) fn round(&mut self) {
-        let highest = self.watch.take_highest();
+    pub(super) fn finish_round(&mut self) {
+        let peak = self.sampler.take_peak();
         if let Some((_, rounds)) = self.loads.last_mut() {
-            rounds.push(highest);
+            rounds.push(peak);
         }
     }
 
     /// Compares the peaks with the targets.
-    pub(super) fn judge(mut self, memory_mb: u64, report: &mut Report) -> Result<()> {
-        self.highest_loading = self.highest_loading.max(self.watch.take_highest());
+    pub(super) fn evaluate(mut self, memory_mb: u64, report: &mut Report) -> Result<()> {
+        self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
         let budget = (memory_mb << 20) as f64;
         let mib = |bytes: u64| bytes >> 20;
-        report.judge(
+        report.evaluate(
             targets::LARGE_OOM,
             self.cgroup.oom_kills()? as f64,
             "from the cgroup's events",
         );
 
         let rounds = || self.loads.iter().flat_map(|(_, rounds)| rounds.iter().copied());
-        let highest = rounds().fold(self.highest_loading, u64::max);
+        let peak = rounds().fold(self.peak_outside_rounds, u64::max);
         let detail = format!(
             "peak {} MiB, {} MiB outside of the rounds",
-            mib(highest),
-            mib(self.highest_loading)
+            mib(peak),
+            mib(self.peak_outside_rounds)
         );
-        report.judge(targets::LARGE_MEMORY, highest as f64 / budget, detail);
+        report.evaluate(targets::LARGE_MEMORY, peak as f64 / budget, detail);
 
         let Some(growth) = self.loads.iter().filter_map(|(_, rounds)| growth(rounds)).max() else {
             report.not_run(targets::LARGE_GROWTH, "fewer than two rounds were run");
             return Ok(());
         };
-        let show = |(load, rounds): &(&str, Vec<u64>)| {
+        let describe = |(load, rounds): &(&str, Vec<u64>)| {
             let rounds: Vec<String> = rounds.iter().map(|bytes| mib(*bytes).to_string()).collect();
             format!("{load} {} MiB", rounds.join(", "))
         };
-        let shown: Vec<String> = self.loads.iter().map(show).collect();
-        report.judge(
+        let descriptions: Vec<String> = self.loads.iter().map(describe).collect();
+        report.evaluate(
             targets::LARGE_GROWTH,
             growth as f64 / budget,
-            format!("peak of each round: {}", shown.join("; ")),
+            format!("peak of each round: {}", descriptions.join("; ")),
         );
         Ok(())
     }

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 
 pub(crate) use self::settings::LargeSettings;
 use self::{
-    bench::{Bench, VALUE_BYTES},
+    bench::{LargeBench, VALUE_BYTES},
     settings::ALL_ENTRIES,
 };
 use crate::{
@@ -35,53 +35,53 @@ const PUTS: &[Target] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
 pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Report> {
     settings.check_only(&["reads", "puts"])?;
     let binary = kvstore::binary(settings.server.as_deref())?;
-    let work = settings.work_dir()?;
-    let bench = Bench {
+    let work_dir = settings.work_dir()?;
+    let bench = LargeBench {
         binary: &binary,
-        work: work.path(),
+        work_dir: work_dir.path(),
         schedule: settings.schedule(DEFAULTS),
         settings: large,
     };
-    let mut described = settings.described(DEFAULTS);
-    described.push(("entries", format!("{} of {VALUE_BYTES} bytes", large.entries)));
-    described.push((
+    let mut parameters = settings.describe(DEFAULTS);
+    parameters.push(("entries", format!("{} of {VALUE_BYTES} bytes", large.entries)));
+    parameters.push((
         "memory cap",
         format!("{} MiB, of which --memory-mb {}", large.cap_mb, large.memory_mb),
     ));
-    described.push((
+    parameters.push((
         "random reads",
         format!("on the disk as it is, and limited to {} reads a second", large.disk_reads),
     ));
-    let mut report = Report::new("large", Machine::here(), settings.purpose(), described);
-    if let Err(why) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
-        not_run(&mut report, &[READS, MEMORY, PUTS].concat(), &why);
+    let mut report = Report::new("large", Machine::detect(), settings.purpose(), parameters);
+    if let Err(reason) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
+        not_run(&mut report, &[READS, MEMORY, PUTS].concat(), &reason);
         return Ok(report);
     }
-    let (before, wants) =
-        (report.findings.len(), (settings.wants("reads"), settings.wants("puts")));
-    if let Err(error) = measure(&bench, &mut report, wants).await {
-        let judged: Vec<&str> =
+    let (before, selected) =
+        (report.findings.len(), (settings.is_selected("reads"), settings.is_selected("puts")));
+    if let Err(error) = measure(&bench, &mut report, selected).await {
+        let evaluated: Vec<&str> =
             report.findings.iter().skip(before).map(|finding| finding.target.name).collect();
-        let left: Vec<Target> = [READS, MEMORY, PUTS]
+        let remaining: Vec<Target> = [READS, MEMORY, PUTS]
             .concat()
             .into_iter()
-            .filter(|target| !judged.contains(&target.name))
+            .filter(|target| !evaluated.contains(&target.name))
             .collect();
-        not_run(&mut report, &left, &error);
+        not_run(&mut report, &remaining, &error);
     }
     Ok(report)
 }
 
 async fn measure(
-    bench: &Bench<'_>,
+    bench: &LargeBench<'_>,
     report: &mut Report,
     (reads, puts): (bool, bool),
 ) -> Result<()> {
     let cgroup = bench.cgroup("kvstore")?;
     let mut memory = memory::MemoryRecorder::start(Arc::clone(&cgroup));
     let outcome = async {
-        let mut server = bench.loaded(&cgroup, bench.settings.entries).await?;
-        memory.loaded();
+        let mut server = bench.start_loaded_server(&cgroup, bench.settings.entries).await?;
+        memory.finish_loading();
         let measured = async {
             if reads {
                 reads::measure(bench, (&server, &cgroup), &mut memory, report).await?;
@@ -99,13 +99,13 @@ async fn measure(
     };
     let outcome = outcome.await;
     // Also after a failure, of which an OOM kill is the most likely cause.
-    memory.judge(bench.settings.memory_mb, report)?;
+    memory.evaluate(bench.settings.memory_mb, report)?;
     outcome
 }
 
-fn check_disk(bench: &Bench<'_>) -> Result<()> {
+fn check_disk(bench: &LargeBench<'_>) -> Result<()> {
     let needed = (DISK_BYTES / ALL_ENTRIES * bench.settings.entries).max(2 << 30);
-    let free = free_bytes(bench.work)?;
+    let free = free_bytes(bench.work_dir)?;
     ensure!(
         free >= needed,
         "{} GiB of disk are needed, {} GiB are free; name another folder with --work-dir",
@@ -115,8 +115,8 @@ fn check_disk(bench: &Bench<'_>) -> Result<()> {
     Ok(())
 }
 
-fn not_run(report: &mut Report, targets: &[Target], why: &anyhow::Error) {
+fn not_run(report: &mut Report, targets: &[Target], reason: &anyhow::Error) {
     for target in targets {
-        report.not_run(*target, format!("{why:#}"));
+        report.not_run(*target, format!("{reason:#}"));
     }
 }

@@ -4,12 +4,12 @@
 use anyhow::{Context, Result};
 
 use super::{
-    bench::{Bench, SMALL_KEYS, VALUE_BYTES, finite},
+    bench::{LargeBench, SMALL_KEYS, VALUE_BYTES, finite},
     memory::MemoryRecorder,
 };
 use crate::{
     kvstore::Kvstore,
-    load::{Keys, Load, Operation, Pace, Plan, Sample},
+    load::{KeyDistribution, Load, Operation, Pace, Sample, WorkloadSpec},
     progress::progress,
     report::{Measurement, REQUESTS, Report},
     targets,
@@ -25,56 +25,56 @@ const HOT_MANY: &str = "PUT to 16 hot keys beside the first";
 const HOT_FEW: &str = "PUT to 16 hot keys beside the second";
 
 pub(super) async fn measure(
-    bench: &Bench<'_>,
+    bench: &LargeBench<'_>,
     server: &Kvstore,
     memory: &mut MemoryRecorder,
     report: &mut Report,
 ) -> Result<()> {
     let cgroup = bench.cgroup("few-keys")?;
-    let few = bench.loaded(&cgroup, SMALL_KEYS.min(bench.settings.entries)).await?;
-    memory.begin("writes");
-    let mut found = [const { (Vec::new(), Vec::new()) }; 2];
+    let few = bench.start_loaded_server(&cgroup, SMALL_KEYS.min(bench.settings.entries)).await?;
+    memory.begin_workload("writes");
+    let mut samples = [const { (Vec::new(), Vec::new()) }; 2];
     for round in 1..=bench.schedule.rounds {
         progress!("{MANY}, round {round}");
         for ((server, keys), (puts, hot)) in
-            [(server, bench.settings.entries), (&few, SMALL_KEYS)].into_iter().zip(&mut found)
+            [(server, bench.settings.entries), (&few, SMALL_KEYS)].into_iter().zip(&mut samples)
         {
             let (put, hot_put) = load(bench, server, keys.min(bench.settings.entries)).await?;
             puts.push(put);
             hot.push(hot_put);
         }
-        memory.round();
+        memory.finish_round();
     }
     few.stop().await?;
 
-    let [(many, hot_many), (few, hot_few)] = &found;
+    let [(many, hot_many), (few, hot_few)] = &samples;
     let many = Measurement::of(MANY, "kvstore", CONNECTIONS, REQUESTS, many);
     let few = Measurement::of(FEW, "kvstore", CONNECTIONS, REQUESTS, few);
     let hot_many = Measurement::of(HOT_MANY, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_many);
     let hot_few = Measurement::of(HOT_FEW, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_few);
 
-    let ratio = many.over(&few);
+    let ratio = many.ratio_to(&few);
     let rate = finite(ratio.median(), "the rate of PUT")?;
-    report.judge(targets::LARGE_PUT, rate, ratio.to_string());
+    report.evaluate(targets::LARGE_PUT, rate, ratio.to_string());
     let p99 = finite(hot_many.p99_us / hot_few.p99_us, "p99 of PUT to hot keys")?;
     let detail = format!(
         "{:.2} ms against {:.2} ms, from the intended times",
         hot_many.p99_us / 1e3,
         hot_few.p99_us / 1e3
     );
-    report.judge(targets::LARGE_HOT_PUT, p99, detail);
+    report.evaluate(targets::LARGE_HOT_PUT, p99, detail);
     report.measurements.extend([many, few, hot_many, hot_few]);
     Ok(())
 }
 
 /// Runs the random and the hot load on one server at the same time.
-async fn load(bench: &Bench<'_>, server: &Kvstore, keys: u64) -> Result<(Sample, Sample)> {
+async fn load(bench: &LargeBench<'_>, server: &Kvstore, keys: u64) -> Result<(Sample, Sample)> {
     let load = |keys, connections, pace| {
-        let plan = Plan { operation: Operation::Put, keys, value_bytes: VALUE_BYTES };
+        let plan = WorkloadSpec { operation: Operation::Put, keys, value_bytes: VALUE_BYTES };
         Load { server: server.server(), plan, connections, pace }
     };
-    let puts = load(Keys::Uniform(keys), CONNECTIONS, Pace::Closed);
-    let hot = load(Keys::Cycle(HOT_KEYS), HOT_CONNECTIONS, Pace::Open(HOT_PER_SECOND));
+    let puts = load(KeyDistribution::Uniform(keys), CONNECTIONS, Pace::Closed);
+    let hot = load(KeyDistribution::Cycle(HOT_KEYS), HOT_CONNECTIONS, Pace::Open(HOT_PER_SECOND));
     let (puts, hot) =
         tokio::join!(puts.run_for(bench.schedule.time), hot.run_for(bench.schedule.time));
     Ok((puts?.sample()?, hot.context("PUT to hot keys")?.sample()?))

@@ -4,29 +4,29 @@
 use anyhow::Result;
 
 use super::{
-    bench::{Bench, VALUE_BYTES, finite},
+    bench::{LargeBench, VALUE_BYTES, finite},
     memory::MemoryRecorder,
 };
 use crate::{
     cgroup::Cgroup,
     kvstore::Kvstore,
-    load::{Keys, Load, Operation, Pace, Plan},
+    load::{KeyDistribution, Load, Operation, Pace, WorkloadSpec},
     progress::progress,
     report::{Measurement, REQUESTS, Report},
     targets::LARGE_READS_DISK,
 };
 
-const LOAD: &str = "random GET under the cap";
+const WORKLOAD_NAME: &str = "random GET under the cap";
 
 pub(super) async fn measure(
-    bench: &Bench<'_>,
+    bench: &LargeBench<'_>,
     (server, group): (&Kvstore, &Cgroup),
     memory: &mut MemoryRecorder,
     report: &mut Report,
 ) -> Result<()> {
-    let plan = Plan {
+    let plan = WorkloadSpec {
         operation: Operation::Get,
-        keys: Keys::Uniform(bench.settings.entries),
+        keys: KeyDistribution::Uniform(bench.settings.entries),
         value_bytes: VALUE_BYTES,
     };
     let load = Load {
@@ -37,25 +37,30 @@ pub(super) async fn measure(
     };
     progress!("warming up");
     load.run_for(bench.schedule.time).await?.sample()?;
-    memory.begin("reads");
-    report.measurements.push(rounds(bench, &load, LOAD, memory).await?);
+    memory.begin_workload("reads");
+    report.measurements.push(rounds(bench, &load, WORKLOAD_NAME, memory).await?);
 
     let reads = bench.settings.disk_reads;
-    if let Err(why) = group.limit_disk_reads(Some(reads)) {
-        report.not_run(LARGE_READS_DISK, format!("{why:#}"));
+    if let Err(reason) = group.limit_disk_reads(Some(reads)) {
+        report.not_run(LARGE_READS_DISK, format!("{reason:#}"));
         return Ok(());
     }
-    memory.begin("reads of the slower disk");
+    memory.begin_workload("reads of the slower disk");
     let limited =
-        rounds(bench, &load, &format!("{LOAD}, {reads} disk reads a second"), memory).await?;
+        rounds(bench, &load, &format!("{WORKLOAD_NAME}, {reads} disk reads a second"), memory)
+            .await?;
     let rate = finite(limited.median, "the rate of reads")?;
-    report.judge(LARGE_READS_DISK, rate / reads as f64, format!("{rate:.0} a second of {reads}"));
+    report.evaluate(
+        LARGE_READS_DISK,
+        rate / reads as f64,
+        format!("{rate:.0} a second of {reads}"),
+    );
     report.measurements.push(limited);
     group.limit_disk_reads(None)
 }
 
 async fn rounds(
-    bench: &Bench<'_>,
+    bench: &LargeBench<'_>,
     load: &Load,
     name: &str,
     memory: &mut MemoryRecorder,
@@ -64,7 +69,7 @@ async fn rounds(
     for round in 1..=bench.schedule.rounds {
         progress!("{name}, round {round}");
         samples.push(load.run_for(bench.schedule.time).await?.sample()?);
-        memory.round();
+        memory.finish_round();
     }
     Ok(Measurement::of(name, "kvstore", bench.settings.readers, REQUESTS, &samples))
 }

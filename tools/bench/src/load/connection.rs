@@ -9,25 +9,25 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use super::{
-    reader::{Protocol, Reader},
-    requests::{Kind, Requests},
+    reader::{Protocol, ResponseParser},
+    requests::{RequestKind, Requests},
 };
 
 /// A non-blocking connection.
 pub(super) struct Connection {
     stream: TcpStream,
-    reader: Reader,
+    reader: ResponseParser,
     request: Vec<u8>,
     written: usize,
-    flight: Option<Flight>,
+    in_flight: Option<InFlightRequest>,
 }
 
 /// A request in flight.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Flight {
+pub(super) struct InFlightRequest {
     pub(super) intended: Instant,
     pub(super) sent: Instant,
-    pub(super) kind: Kind,
+    pub(super) kind: RequestKind,
 }
 
 impl Connection {
@@ -38,10 +38,10 @@ impl Connection {
         stream.set_nonblocking(true)?;
         Ok(Self {
             stream,
-            reader: Reader::new(protocol),
+            reader: ResponseParser::new(protocol),
             request: Vec::new(),
             written: 0,
-            flight: None,
+            in_flight: None,
         })
     }
 
@@ -50,8 +50,8 @@ impl Connection {
     }
 
     /// The request in flight.
-    pub(super) const fn flight(&self) -> Option<Flight> {
-        self.flight
+    pub(super) const fn in_flight(&self) -> Option<InFlightRequest> {
+        self.in_flight
     }
 
     /// Sends the request with this number.
@@ -65,12 +65,12 @@ impl Connection {
         self.request.clear();
         self.written = 0;
         let kind = requests.write(number, &mut self.request);
-        self.flight = Some(Flight { intended, sent: now, kind });
+        self.in_flight = Some(InFlightRequest { intended, sent: now, kind });
         self.write()
     }
 
     /// Continues after an epoll event. Returns the request if its response is complete.
-    pub(super) fn resume(&mut self, buffer: &mut [u8]) -> Result<Option<Flight>> {
+    pub(super) fn resume(&mut self, buffer: &mut [u8]) -> Result<Option<InFlightRequest>> {
         self.write()?;
         loop {
             let count = match self.stream.read(buffer) {
@@ -82,7 +82,7 @@ impl Connection {
             };
             if self.reader.feed(buffer.get(..count).unwrap_or_default())? {
                 return self
-                    .flight
+                    .in_flight
                     .take()
                     .map(Some)
                     .context("the server sent a response without a request");

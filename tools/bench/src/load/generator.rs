@@ -16,16 +16,16 @@ use rustix::{
 };
 
 use super::{
-    Sample, Server,
-    connection::{Connection, Flight},
-    pace::{Next, Pace, Stop},
-    requests::{Kind, Plan, Requests},
+    LoadTarget, Sample,
+    connection::{Connection, InFlightRequest},
+    pace::{NextSend, Pace, RunDeadline},
+    requests::{RequestKind, Requests, WorkloadSpec},
     timer::Timer,
 };
 use crate::usage::{Meter, Usage, thread_time};
 
 /// The time-out of a request, and the longest delay behind the schedule of an open loop.
-const REQUEST_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait for events, after which requests are checked for time-outs.
 const WAIT_SECONDS_MAX: i64 = 1;
 /// The highest latency that the histograms can record, in microseconds.
@@ -38,8 +38,8 @@ const TIMER: u64 = u64::MAX;
 /// A workload on a server, and the number and pace of its requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
-    pub(crate) server: Server,
-    pub(crate) plan: Plan,
+    pub(crate) server: LoadTarget,
+    pub(crate) plan: WorkloadSpec,
     pub(crate) connections: usize,
     pub(crate) pace: Pace,
 }
@@ -49,18 +49,18 @@ pub(crate) struct Latencies {
     pub(crate) reads: Histogram<u64>,
     pub(crate) writes: Histogram<u64>,
     /// Of all requests, measured from the actual send time: the service time.
-    pub(crate) from_sent: Histogram<u64>,
+    pub(crate) service_time: Histogram<u64>,
     pub(crate) seconds: f64,
     pub(crate) usage: Usage,
 }
 
 impl Load {
     pub(crate) async fn run_for(self, time: Duration) -> Result<Latencies> {
-        self.run(Stop::after(time)).await
+        self.run(RunDeadline::after(time)).await
     }
 
     /// Runs until `stop`. A response that is an error fails the run.
-    pub(crate) async fn run(self, stop: Stop) -> Result<Latencies> {
+    pub(crate) async fn run(self, stop: RunDeadline) -> Result<Latencies> {
         tokio::task::spawn_blocking(move || Generator::new(&self, &stop)?.run()).await?
     }
 }
@@ -75,7 +75,7 @@ impl Latencies {
 
     /// The throughput and the latency percentiles of all requests.
     pub(crate) fn sample(&self) -> Result<Sample> {
-        Ok(Sample::of(&self.all()?, self.seconds, self.usage))
+        Ok(Sample::from_latencies(&self.all()?, self.seconds, self.usage))
     }
 }
 
@@ -87,15 +87,15 @@ struct Generator {
     /// Indexes of the idle connections, the longest idle first.
     idle: VecDeque<usize>,
     pace: Pace,
-    stop: Stop,
+    stop: RunDeadline,
     number: u64,
     meter: Meter,
-    processor: Duration,
-    found: [Histogram<u64>; 3],
+    cpu_time_at_start: Duration,
+    histograms: [Histogram<u64>; 3],
 }
 
 impl Generator {
-    fn new(load: &Load, stop: &Stop) -> Result<Self> {
+    fn new(load: &Load, stop: &RunDeadline) -> Result<Self> {
         let (epoll, timer) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, Timer::new()?);
         epoll::add(
             &epoll,
@@ -103,7 +103,7 @@ impl Generator {
             epoll::EventData::new_u64(TIMER),
             epoll::EventFlags::IN | epoll::EventFlags::ET,
         )?;
-        let Server { port, pid, dialect } = load.server;
+        let LoadTarget { port, pid, dialect } = load.server;
         let requests = load.plan.prepare(dialect)?;
         let mut connections = Vec::with_capacity(load.connections);
         for index in 0..load.connections {
@@ -129,15 +129,15 @@ impl Generator {
             stop: stop.restarted(),
             number: 0,
             meter: Meter::start(pid)?,
-            processor: thread_time(),
-            found: [empty.clone(), empty.clone(), empty],
+            cpu_time_at_start: thread_time(),
+            histograms: [empty.clone(), empty.clone(), empty],
         })
     }
 
     fn run(mut self) -> Result<Latencies> {
         let started = Instant::now();
         let (mut buffer, mut events) = (vec![0; BUFFER_BYTES], Vec::with_capacity(EVENTS_MAX));
-        while self.release()? || self.idle.len() < self.connections.len() {
+        while self.send_due_requests()? || self.idle.len() < self.connections.len() {
             self.wait(&mut events)?;
             for event in &events {
                 let index = event.data.u64();
@@ -148,30 +148,30 @@ impl Generator {
                 }
             }
         }
-        let usage = self.meter.stop(thread_time().saturating_sub(self.processor))?;
+        let usage = self.meter.stop(thread_time().saturating_sub(self.cpu_time_at_start))?;
         let seconds = self.stop.planned().min(started.elapsed()).as_secs_f64();
-        let [reads, writes, from_sent] = self.found;
-        if from_sent.is_empty() {
+        let [reads, writes, service_time] = self.histograms;
+        if service_time.is_empty() {
             bail!("nothing was answered in {seconds:.1} s");
         }
-        Ok(Latencies { reads, writes, from_sent, seconds, usage })
+        Ok(Latencies { reads, writes, service_time, seconds, usage })
     }
 
     /// Sends the requests that are due, as far as connections are idle. Returns whether more will follow.
-    fn release(&mut self) -> Result<bool> {
+    fn send_due_requests(&mut self) -> Result<bool> {
         let mut now = Instant::now();
         loop {
             let next = self.pace.next(self.number, now, &self.stop);
             let (intended, Some(index)) = (next, self.idle.front().copied()) else {
-                return Ok(next != Next::Never);
+                return Ok(next != NextSend::Never);
             };
             match intended {
-                Next::Never => return Ok(false),
-                Next::Later(at) => {
+                NextSend::Never => return Ok(false),
+                NextSend::Later(at) => {
                     self.timer.arm(at, now)?;
                     return Ok(true);
                 }
-                Next::Due(intended) => {
+                NextSend::Due(intended) => {
                     let connection =
                         self.connections.get_mut(index).context("no connection with this index")?;
                     connection.send(self.number, &mut self.requests, intended, now)?;
@@ -191,20 +191,22 @@ impl Generator {
             Err(error) => return Err(error.into()),
         }
         if events.is_empty() {
-            self.check_stuck()?;
+            self.check_timeouts()?;
         }
         Ok(())
     }
 
     /// Fails if a request has timed out.
-    fn check_stuck(&self) -> Result<()> {
+    fn check_timeouts(&self) -> Result<()> {
         let longest = self
             .connections
             .iter()
-            .filter_map(|connection| Some(connection.flight()?.intended.elapsed()))
+            .filter_map(|connection| Some(connection.in_flight()?.intended.elapsed()))
             .max();
         match longest {
-            Some(longest) if longest > REQUEST_MAX => bail!("no answer within {REQUEST_MAX:?}"),
+            Some(longest) if longest > REQUEST_TIMEOUT => {
+                bail!("no answer within {REQUEST_TIMEOUT:?}")
+            }
             _ => Ok(()),
         }
     }
@@ -212,28 +214,28 @@ impl Generator {
     fn resume(&mut self, index: usize, buffer: &mut [u8]) -> Result<()> {
         let connection =
             self.connections.get_mut(index).context("an event of an unknown connection")?;
-        let Some(flight) = connection.resume(buffer)? else { return Ok(()) };
+        let Some(request) = connection.resume(buffer)? else { return Ok(()) };
         self.idle.push_back(index);
-        self.count(flight, Instant::now())
+        self.record(request, Instant::now())
     }
 
     /// Records a response. A closed loop ignores those after the end of the run, except for the first response of a run that timed out:
     /// it extends the run, so that a stall as long as the whole run is measured too.
-    fn count(&mut self, flight: Flight, done: Instant) -> Result<()> {
-        let Flight { intended, sent, kind } = flight;
-        if done.saturating_duration_since(intended) > REQUEST_MAX {
-            bail!("a response came more than {REQUEST_MAX:?} after its intended send time");
+    fn record(&mut self, request: InFlightRequest, received_at: Instant) -> Result<()> {
+        let InFlightRequest { intended, sent, kind } = request;
+        if received_at.saturating_duration_since(intended) > REQUEST_TIMEOUT {
+            bail!("a response came more than {REQUEST_TIMEOUT:?} after its intended send time");
         }
-        if self.pace == Pace::Closed && self.stop.is_past(done) {
-            let is_first = self.found.iter().all(Histogram::is_empty);
-            if !(is_first && self.stop.extend(done)) {
+        if self.pace == Pace::Closed && self.stop.is_past(received_at) {
+            let is_first = self.histograms.iter().all(Histogram::is_empty);
+            if !(is_first && self.stop.extend(received_at)) {
                 return Ok(());
             }
         }
-        let [reads, writes, from_sent] = &mut self.found;
-        let of_kind = if kind == Kind::Read { reads } else { writes };
-        of_kind.saturating_record(micros(done.saturating_duration_since(intended)));
-        from_sent.saturating_record(micros(done.saturating_duration_since(sent)));
+        let [reads, writes, service_time] = &mut self.histograms;
+        let histogram = if kind == RequestKind::Read { reads } else { writes };
+        histogram.saturating_record(micros(received_at.saturating_duration_since(intended)));
+        service_time.saturating_record(micros(received_at.saturating_duration_since(sent)));
         Ok(())
     }
 }

@@ -14,7 +14,10 @@ use axum::{Router, routing::get};
 use hdrhistogram::Histogram;
 use tokio::net::TcpListener;
 
-use super::{Dialect, Keys, Latencies, Load, Operation, Pace, Plan, Server, Stop};
+use super::{
+    Dialect, KeyDistribution, Latencies, Load, LoadTarget, Operation, Pace, RunDeadline,
+    WorkloadSpec,
+};
 
 /// A server that delays the response number `stalled` by `stall`, and no other.
 async fn serve(stalled: usize, stall: Duration) -> u16 {
@@ -39,10 +42,10 @@ async fn serve_router(router: Router) -> u16 {
 }
 
 fn load(port: u16, operation: Operation, connections: usize, pace: Pace) -> Load {
-    let server = Server { port, pid: std::process::id(), dialect: Dialect::Kvstore };
+    let server = LoadTarget { port, pid: std::process::id(), dialect: Dialect::Kvstore };
     Load {
         server,
-        plan: Plan { operation, keys: Keys::Uniform(100), value_bytes: 100 },
+        plan: WorkloadSpec { operation, keys: KeyDistribution::Uniform(100), value_bytes: 100 },
         connections,
         pace,
     }
@@ -53,49 +56,53 @@ async fn run(port: u16, per_second: f64, limit: Duration) -> Result<Latencies> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stall_is_charged_to_every_request_that_it_delayed() {
+async fn stall_is_charged_to_every_delayed_request() {
     let stall = Duration::from_millis(800);
     let port = serve(100, stall).await;
-    let found = run(port, 200.0, Duration::from_secs(2)).await.unwrap();
+    let results = run(port, 200.0, Duration::from_secs(2)).await.unwrap();
 
-    assert_eq!((found.reads.len(), found.writes.len()), (400, 0), "every intended request is sent");
+    assert_eq!(
+        (results.reads.len(), results.writes.len()),
+        (400, 0),
+        "every intended request is sent"
+    );
     let over = |histogram: &Histogram<u64>| histogram.len() - histogram.count_between(0, 400_000);
     // 800 ms at 200 a second delay 160 requests, and half of them by more than 400 ms.
-    assert!(over(&found.reads) >= 70, "{} of 400 show the stall", over(&found.reads));
+    assert!(over(&results.reads) >= 70, "{} of 400 show the stall", over(&results.reads));
     assert_eq!(
-        found.from_sent.count_between(790_000, 100_000_000),
+        results.service_time.count_between(790_000, 100_000_000),
         1,
         "one request met the stall itself"
     );
-    let sample = found.sample().unwrap();
+    let sample = results.sample().unwrap();
     assert!(sample.p90_us.unwrap() >= 300_000.0, "{sample:?}");
     assert!((sample.per_second - 200.0).abs() < 3.0, "{sample:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_rate_is_kept_and_the_run_ends_when_told() {
+async fn open_loop_keeps_its_rate_and_stops_on_request() {
     let port = serve(usize::MAX, Duration::ZERO).await;
-    let stop = Stop::after(Duration::from_secs(60));
+    let stop = RunDeadline::after(Duration::from_secs(60));
     let load = load(port, Operation::Get, 4, Pace::Open(500.0));
     let started = Instant::now();
     let stopper = async {
         tokio::time::sleep(Duration::from_millis(600)).await;
-        stop.now();
+        stop.stop_now();
     };
-    let (found, ()) = tokio::join!(load.run(stop.clone()), stopper);
-    let sent = found.unwrap().reads.len();
+    let (results, ()) = tokio::join!(load.run(stop.clone()), stopper);
+    let sent = results.unwrap().reads.len();
     assert!(started.elapsed() < Duration::from_secs(20), "took {:?}", started.elapsed());
     assert!(sent >= 295, "{sent} requests were intended in 600 ms at 500 a second");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closed_loop_keeps_every_connection_busy_and_counts_what_it_takes() {
+async fn closed_loop_records_latencies_and_cpu_usage() {
     let port = serve(usize::MAX, Duration::ZERO).await;
     let load = load(port, Operation::Mix { reads_percent: 50 }, 8, Pace::Closed);
-    let found = load.run_for(Duration::from_millis(500)).await.unwrap();
-    let (reads, writes) = (found.reads.len(), found.writes.len());
+    let results = load.run_for(Duration::from_millis(500)).await.unwrap();
+    let (reads, writes) = (results.reads.len(), results.writes.len());
     assert!(reads > 100 && writes > 100, "{reads} reads and {writes} writes");
-    let sample = found.sample().unwrap();
+    let sample = results.sample().unwrap();
     assert_eq!(sample.requests, reads + writes);
     assert!(
         sample.p50_us <= sample.p99_us && sample.p99_us <= sample.p999_us.unwrap(),
@@ -105,20 +112,20 @@ async fn a_closed_loop_keeps_every_connection_busy_and_counts_what_it_takes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closed_loop_that_meets_a_stall_as_long_as_itself_goes_on_and_counts_it() {
+async fn closed_loop_is_extended_if_a_stall_outlasts_the_run() {
     let stall = Duration::from_millis(300);
     let port = serve(0, stall).await;
-    let found = load(port, Operation::Get, 1, Pace::Closed)
+    let results = load(port, Operation::Get, 1, Pace::Closed)
         .run_for(Duration::from_millis(50))
         .await
         .unwrap();
-    assert!(found.seconds >= 0.6, "as long again as the stall, {} s", found.seconds);
-    assert!(found.reads.len() > 10, "{} reads after the first", found.reads.len());
-    assert!(found.reads.max() >= 290_000, "the stall counts, {} us", found.reads.max());
+    assert!(results.seconds >= 0.6, "as long again as the stall, {} s", results.seconds);
+    assert!(results.reads.len() > 10, "{} reads after the first", results.reads.len());
+    assert!(results.reads.max() >= 290_000, "the stall counts, {} us", results.reads.max());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_that_is_no_success_fails_the_run() {
+async fn error_response_fails_the_run() {
     let port = serve_router(Router::new()).await;
     let error = run(port, 100.0, Duration::from_millis(100))
         .await
@@ -129,7 +136,7 @@ async fn an_answer_that_is_no_success_fails_the_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_larger_than_a_socket_takes_at_once_arrive_whole() {
+async fn requests_larger_than_the_socket_buffer_are_sent_completely() {
     let handler = |body: bytes::Bytes| async move {
         let items: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
         assert_eq!(items["items"].as_array().expect("items").len(), 500);
@@ -139,9 +146,10 @@ async fn requests_larger_than_a_socket_takes_at_once_arrive_whole() {
         .route("/{*path}", axum::routing::post(handler))
         .layer(axum::extract::DefaultBodyLimit::disable());
     let port = serve_router(router).await;
-    let batch = Operation::Batch { items: 500, answer: super::BatchAnswer::Entries };
+    let batch = Operation::Batch { items: 500, response: super::BatchResponse::Entries };
     let mut load = load(port, batch, 2, Pace::Open(20.0));
-    load.plan = Plan { value_bytes: 8_000, keys: Keys::Uniform(1_000), ..load.plan };
-    let found = load.run_for(Duration::from_millis(500)).await.unwrap();
-    assert_eq!(found.writes.len(), 10);
+    load.plan =
+        WorkloadSpec { value_bytes: 8_000, keys: KeyDistribution::Uniform(1_000), ..load.plan };
+    let results = load.run_for(Duration::from_millis(500)).await.unwrap();
+    assert_eq!(results.writes.len(), 10);
 }

@@ -15,13 +15,13 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 
 use crate::{
-    http::Http,
+    http::HttpClient,
     progress::progress,
     workload::{BASE, batch_body, scattered},
 };
 
 /// Back-off after a 503.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 const REPORT_EVERY: u64 = 1_000_000;
 
 /// The entries to load, and how.
@@ -36,7 +36,7 @@ pub(crate) struct Loader {
 }
 
 #[derive(Debug, Deserialize)]
-struct Minimal {
+struct BatchSummary {
     count: u64,
 }
 
@@ -47,11 +47,11 @@ impl Loader {
         let next = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();
         for _ in 0..self.connections {
-            workers.spawn(self.work(Arc::clone(&next)));
+            workers.spawn(self.run_worker(Arc::clone(&next)));
         }
         let all = async {
-            while let Some(done) = workers.join_next().await {
-                done??;
+            while let Some(result) = workers.join_next().await {
+                result??;
             }
             Ok::<(), anyhow::Error>(())
         };
@@ -61,8 +61,8 @@ impl Loader {
         Ok(started.elapsed())
     }
 
-    async fn work(self, next: Arc<AtomicU64>) -> Result<()> {
-        let mut http = Http::connect(self.port).await?;
+    async fn run_worker(self, next: Arc<AtomicU64>) -> Result<()> {
+        let mut http = HttpClient::connect(self.port).await?;
         loop {
             let from = next.fetch_add(self.batch, Ordering::Relaxed);
             if from >= self.entries {
@@ -82,17 +82,17 @@ impl Loader {
 }
 
 /// Posts a batch, and retries it after a 503, which says that it was not applied.
-async fn post(http: &mut Http, body: Bytes, items: u64) -> Result<()> {
+async fn post(http: &mut HttpClient, body: Bytes, items: u64) -> Result<()> {
     loop {
         let mut request = http.request(Method::POST, &format!("{BASE}/kv/batch/"), body.clone())?;
         request.headers_mut().insert("prefer", HeaderValue::from_static("return=minimal"));
-        let answer = http.send(request).await?;
-        if answer.status == StatusCode::SERVICE_UNAVAILABLE {
-            tokio::time::sleep(PAUSE).await;
+        let response = http.send(request).await?;
+        if response.status == StatusCode::SERVICE_UNAVAILABLE {
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
-        let done: Minimal = answer.json()?;
-        ensure!(done.count == items, "a batch of {items} counted {}", done.count);
+        let result: BatchSummary = response.json()?;
+        ensure!(result.count == items, "a batch of {items} counted {}", result.count);
         return Ok(());
     }
 }

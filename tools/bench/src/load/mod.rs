@@ -24,15 +24,15 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::{
     dialects::Dialect,
     generator::{Latencies, Load},
-    operation::{BatchAnswer, Operation},
-    pace::{Pace, Stop},
-    requests::{Keys, Plan},
+    operation::{BatchResponse, Operation},
+    pace::{Pace, RunDeadline},
+    requests::{KeyDistribution, WorkloadSpec},
 };
 use crate::usage::Usage;
 
 /// The target of a load generator.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Server {
+pub(crate) struct LoadTarget {
     pub(crate) port: u16,
     /// The process whose resource usage is measured.
     pub(crate) pid: u32,
@@ -54,15 +54,15 @@ pub(crate) struct Sample {
 
 impl Sample {
     /// Computes throughput and percentiles from the latencies (in microseconds) of a run of this length.
-    pub(crate) fn of(latencies: &Histogram<u64>, seconds: f64, usage: Usage) -> Self {
-        let at = |share: f64| latencies.value_at_quantile(share) as f64;
+    pub(crate) fn from_latencies(latencies: &Histogram<u64>, seconds: f64, usage: Usage) -> Self {
+        let percentile = |quantile: f64| latencies.value_at_quantile(quantile) as f64;
         Self {
             requests: latencies.len(),
             per_second: latencies.len() as f64 / seconds,
-            p50_us: at(0.5),
-            p99_us: at(0.99),
-            p90_us: Some(at(0.9)),
-            p999_us: Some(at(0.999)),
+            p50_us: percentile(0.5),
+            p99_us: percentile(0.99),
+            p90_us: Some(percentile(0.9)),
+            p999_us: Some(percentile(0.999)),
             usage: Some(usage),
         }
     }

@@ -16,13 +16,13 @@ pub(crate) enum Operation {
     /// A batch of writes. The batches partition the keys, so that no key is twice in a batch.
     Batch {
         items: usize,
-        answer: BatchAnswer,
+        response: BatchResponse,
     },
 }
 
 /// Whether the response to a batch lists the entries, if the server offers the choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BatchAnswer {
+pub(crate) enum BatchResponse {
     Entries,
     Minimal,
 }

@@ -21,7 +21,7 @@ pub(crate) enum Pace {
 
 /// The send time of the next request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextSend {
     /// Now. Its intended send time was this.
     Due(Instant),
     /// At this time.
@@ -32,17 +32,17 @@ pub(super) enum Next {
 
 impl Pace {
     /// The send time of the request with this number, in a run that ends at `stop`.
-    pub(super) fn next(self, number: u64, now: Instant, stop: &Stop) -> Next {
+    pub(super) fn next(self, number: u64, now: Instant, stop: &RunDeadline) -> NextSend {
         match self {
-            _ if number >= stop.requests_max => Next::Never,
-            Self::Closed if stop.is_past(now) => Next::Never,
-            Self::Closed => Next::Due(now),
+            _ if number >= stop.requests_max => NextSend::Never,
+            Self::Closed if stop.is_past(now) => NextSend::Never,
+            Self::Closed => NextSend::Due(now),
             Self::Open(per_second) => {
                 let due = stop.start + Duration::from_secs_f64(number as f64 / per_second);
                 match (stop.is_past(due), due <= now) {
-                    (true, _) => Next::Never,
-                    (false, true) => Next::Due(due),
-                    (false, false) => Next::Later(due),
+                    (true, _) => NextSend::Never,
+                    (false, true) => NextSend::Due(due),
+                    (false, false) => NextSend::Later(due),
                 }
             }
         }
@@ -51,15 +51,15 @@ impl Pace {
 
 /// The end of a run. Requests that were intended before it are sent, late ones included; later ones are not.
 #[derive(Debug, Clone)]
-pub(crate) struct Stop {
+pub(crate) struct RunDeadline {
     start: Instant,
     limit_nanos: u64,
     end_nanos: Arc<AtomicU64>,
     requests_max: u64,
 }
 
-impl Stop {
-    /// A run that starts now and ends after `limit`, or when [`Stop::now`] is called.
+impl RunDeadline {
+    /// A run that starts now and ends after `limit`, or when [`RunDeadline::now`] is called.
     pub(crate) fn after(limit: Duration) -> Self {
         Self::after_requests(limit, u64::MAX)
     }
@@ -81,7 +81,7 @@ impl Stop {
     }
 
     /// Ends the run.
-    pub(crate) fn now(&self) {
+    pub(crate) fn stop_now(&self) {
         self.end_nanos.fetch_min(nanos(self.start.elapsed()), Ordering::Relaxed);
     }
 
@@ -90,7 +90,8 @@ impl Stop {
         nanos(at.saturating_duration_since(self.start)) >= self.end_nanos.load(Ordering::Relaxed)
     }
 
-    /// Extends the run to twice the time from its start to `from`. Returns `false`, and changes nothing, if [`Stop::now`] ended the run.
+    /// Extends the run to twice the time from its start to `from`. Returns `false`, and changes
+    /// nothing, if [`RunDeadline::now`] ended the run.
     pub(super) fn extend(&self, from: Instant) -> bool {
         let end = nanos(from.saturating_duration_since(self.start)).saturating_mul(2);
         self.end_nanos
@@ -113,38 +114,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_loop_has_its_times_whatever_happens() {
-        let stop = Stop::after(Duration::from_secs(1));
+    fn open_loop_schedule_is_independent_of_delays() {
+        let stop = RunDeadline::after(Duration::from_secs(1));
         let at = |millis| stop.start + Duration::from_millis(millis);
         let pace = Pace::Open(100.0);
-        assert_eq!(pace.next(5, at(300), &stop), Next::Due(at(50)));
-        assert_eq!(pace.next(40, at(300), &stop), Next::Later(at(400)));
+        assert_eq!(pace.next(5, at(300), &stop), NextSend::Due(at(50)));
+        assert_eq!(pace.next(40, at(300), &stop), NextSend::Later(at(400)));
         assert_eq!(
             pace.next(99, at(5_000), &stop),
-            Next::Due(at(990)),
+            NextSend::Due(at(990)),
             "what was intended before the end is sent after it"
         );
-        assert_eq!(pace.next(100, at(300), &stop), Next::Never);
+        assert_eq!(pace.next(100, at(300), &stop), NextSend::Never);
     }
 
     #[test]
-    fn a_closed_loop_sends_until_the_end() {
-        let stop = Stop::after(Duration::from_secs(1));
+    fn closed_loop_sends_until_the_deadline() {
+        let stop = RunDeadline::after(Duration::from_secs(1));
         let at = |millis| stop.start + Duration::from_millis(millis);
-        assert_eq!(Pace::Closed.next(7, at(999), &stop), Next::Due(at(999)));
-        assert_eq!(Pace::Closed.next(7, at(1_000), &stop), Next::Never);
-        stop.now();
-        assert_eq!(Pace::Closed.next(7, at(999), &stop), Next::Never);
+        assert_eq!(Pace::Closed.next(7, at(999), &stop), NextSend::Due(at(999)));
+        assert_eq!(Pace::Closed.next(7, at(1_000), &stop), NextSend::Never);
+        stop.stop_now();
+        assert_eq!(Pace::Closed.next(7, at(999), &stop), NextSend::Never);
     }
 
     #[test]
-    fn an_end_is_put_off_where_time_was_up_and_not_where_the_run_was_ended() {
-        let stop = Stop::after(Duration::from_secs(1));
+    fn expired_run_can_be_extended_but_stopped_run_cannot() {
+        let stop = RunDeadline::after(Duration::from_secs(1));
         let at = |millis| stop.start + Duration::from_millis(millis);
         assert!(stop.extend(at(1_500)));
         assert!(!stop.is_past(at(2_999)) && stop.is_past(at(3_000)), "as long again as it took");
-        let stop = Stop::after(Duration::from_secs(1));
-        stop.now();
+        let stop = RunDeadline::after(Duration::from_secs(1));
+        stop.stop_now();
         assert!(!stop.extend(stop.start + Duration::from_millis(1_500)));
         assert!(stop.is_past(stop.start + Duration::from_millis(1_500)), "it stays ended");
     }

@@ -15,11 +15,11 @@ use crate::{
 /// Threads of pgbench: on two cores one may be saturated, and more than two gain nothing.
 const THREADS: &str = "2";
 /// The sampling rate of the transaction log: logging every transaction would slow pgbench down.
-const LOGGED: &str = "0.1";
+const LOG_SAMPLING_RATE: &str = "0.1";
 /// How often each client runs a script in a smoke test.
-const FEW: &str = "10";
+const SMOKE_TEST_TRANSACTIONS: &str = "10";
 /// Added to the time-out, for connecting and for the end of the run.
-const SPARE: Duration = Duration::from_secs(60);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(60);
 
 /// A pgbench script and its database.
 #[derive(Debug, Clone)]
@@ -31,14 +31,14 @@ pub(crate) struct Pgbench {
     /// The number of keys to choose from.
     pub(crate) keys: u64,
     /// The parent of the temporary folder for its logs.
-    pub(crate) work: PathBuf,
+    pub(crate) work_dir: PathBuf,
 }
 
 impl Pgbench {
     /// Runs the script for `time`, rounded up to whole seconds. pgbench can't run for less than one, so in a smoke test each client runs
     /// the script a few times.
     pub(crate) async fn run(&self, connections: usize, time: Duration) -> Result<Sample> {
-        let dir = tempfile::Builder::new().prefix("pgbench-").tempdir_in(&self.work)?;
+        let dir = tempfile::Builder::new().prefix("pgbench-").tempdir_in(&self.work_dir)?;
         let script = dir.path().join("script.sql");
         std::fs::write(&script, self.script)?;
         let mut tool = Tool::new(&self.program);
@@ -54,11 +54,11 @@ impl Pgbench {
             THREADS,
             "-l",
             "--sampling-rate",
-            LOGGED,
+            LOG_SAMPLING_RATE,
         ]);
         tool.args(["-p", &self.port.to_string(), "-c", &connections.to_string()]);
         if time < Duration::from_secs(1) {
-            tool.args(["-t", FEW]);
+            tool.args(["-t", SMOKE_TEST_TRANSACTIONS]);
         } else {
             tool.args(["-T", &time.as_secs_f64().ceil().to_string()]);
         }
@@ -69,7 +69,7 @@ impl Pgbench {
             .arg("-f")
             .arg(&script)
             .arg(&self.database);
-        let text = run_tool("pgbench", Command::from(tool), time + SPARE).await?;
+        let text = run_tool("pgbench", Command::from(tool), time + TIMEOUT_MARGIN).await?;
         let mut latencies = Histogram::new_with_bounds(1, 60_000_000, 3)?;
         for file in std::fs::read_dir(dir.path())? {
             let path = file?.path();
@@ -102,13 +102,13 @@ fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
     let failed: u64 = after("number of failed transactions:")?.parse()?;
     let per_second = after("tps =")?.parse()?;
     ensure!(failed == 0 && requests > 0, "transactions of pgbench failed: {}", text.trim());
-    let at = |share: f64| latencies.value_at_quantile(share) as f64;
+    let percentile = |quantile: f64| latencies.value_at_quantile(quantile) as f64;
     Ok(Sample {
         requests,
         per_second,
-        p50_us: at(0.5),
-        p99_us: at(0.99),
-        p90_us: Some(at(0.9)),
+        p50_us: percentile(0.5),
+        p99_us: percentile(0.99),
+        p90_us: Some(percentile(0.9)),
         p999_us: None,
         usage: None,
     })
@@ -118,24 +118,27 @@ fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "number of clients: 64\nnumber of transactions actually processed: 41\nnumber of failed transactions: 0 (0.000%)\n\
+    const VALID_OUTPUT: &str = "number of clients: 64\nnumber of transactions actually processed: 41\nnumber of failed transactions: 0 (0.000%)\n\
         latency average = 4.1 ms\ninitial connection time = 80.1 ms\ntps = 15012.5 (without initial connection time)\n";
 
     #[test]
-    fn a_run_is_a_rate_and_what_its_log_tells() {
+    fn output_and_log_are_parsed_into_a_sample() {
         let mut latencies = Histogram::new_with_bounds(1, 60_000_000, 3).unwrap();
         read_log("0 1 4100 0 1700000000 5\n1 1 4102 0 1700000000 9\n", &mut latencies).unwrap();
-        let sample = sample(GOOD, &latencies).unwrap();
+        let sample = sample(VALID_OUTPUT, &latencies).unwrap();
         assert_eq!((sample.requests, sample.per_second), (41, 15012.5));
         assert!((4_090.0..4_110.0).contains(&sample.p50_us), "{}", sample.p50_us);
-        let counted = GOOD.replace("processed: 41", "processed: 41/41");
+        let counted = VALID_OUTPUT.replace("processed: 41", "processed: 41/41");
         assert_eq!(super::sample(&counted, &latencies).unwrap().requests, 41);
     }
 
     #[test]
-    fn failed_transactions_and_damaged_logs_are_errors() {
+    fn failed_transactions_and_corrupt_logs_are_errors() {
         let mut latencies = Histogram::new_with_bounds(1, 60_000_000, 3).unwrap();
-        assert!(sample(&GOOD.replace("transactions: 0", "transactions: 3"), &latencies).is_err());
+        assert!(
+            sample(&VALID_OUTPUT.replace("transactions: 0", "transactions: 3"), &latencies)
+                .is_err()
+        );
         assert!(sample("", &latencies).is_err());
         assert!(read_log("0 1\n", &mut latencies).is_err());
     }

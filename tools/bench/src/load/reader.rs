@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 /// The maximum number of headers in a response.
 const HEADERS_MAX: usize = 32;
 /// The maximum length of a response in an error message.
-const SHOWN_BYTES: usize = 300;
+const EXCERPT_BYTES: usize = 300;
 
 /// The wire protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(super) enum Protocol {
 
 /// Parses the responses on one connection, one after the other.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct ResponseParser {
     protocol: Protocol,
     state: ParserState,
     /// An incomplete head or chunk size.
@@ -26,7 +26,7 @@ pub(super) struct Reader {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
-    Head,
+    Headers,
     /// The bytes left of the body.
     Body(usize),
     ChunkSize,
@@ -37,11 +37,11 @@ enum ParserState {
 }
 
 /// A parser step: the bytes consumed and the next state, which is `None` at the end of the response. `None` needs more bytes.
-type Step = Option<(usize, Option<ParserState>)>;
+type ParseStep = Option<(usize, Option<ParserState>)>;
 
-impl Reader {
+impl ResponseParser {
     pub(super) const fn new(protocol: Protocol) -> Self {
-        Self { protocol, state: ParserState::Head, pending: Vec::new() }
+        Self { protocol, state: ParserState::Headers, pending: Vec::new() }
     }
 
     /// Parses received bytes. Returns whether the response is complete.
@@ -52,9 +52,9 @@ impl Reader {
         if self.pending.is_empty() {
             return self.advance(arrived);
         }
-        let mut whole = std::mem::take(&mut self.pending);
-        whole.extend_from_slice(arrived);
-        self.advance(&whole)
+        let mut combined = std::mem::take(&mut self.pending);
+        combined.extend_from_slice(arrived);
+        self.advance(&combined)
     }
 
     fn advance(&mut self, mut bytes: &[u8]) -> Result<bool> {
@@ -65,9 +65,9 @@ impl Reader {
             };
             bytes = bytes.get(used..).unwrap_or_default();
             let Some(next) = next else {
-                self.state = ParserState::Head;
+                self.state = ParserState::Headers;
                 if !bytes.is_empty() {
-                    bail!("bytes after the end of a response: {}", shown(bytes));
+                    bail!("bytes after the end of a response: {}", excerpt(bytes));
                 }
                 return Ok(true);
             };
@@ -76,14 +76,19 @@ impl Reader {
         Ok(false)
     }
 
-    fn step(&self, bytes: &[u8]) -> Result<Step> {
+    fn step(&self, bytes: &[u8]) -> Result<ParseStep> {
         match self.state {
-            ParserState::Head if self.protocol == Protocol::Http => http_head(bytes),
-            ParserState::Head => resp_head(bytes),
-            ParserState::Body(left) => Ok(Some(part(bytes, left, ParserState::Body, None))),
-            ParserState::Chunk(left) => {
-                Ok(Some(part(bytes, left, ParserState::Chunk, Some(ParserState::ChunkSize))))
+            ParserState::Headers if self.protocol == Protocol::Http => parse_http_headers(bytes),
+            ParserState::Headers => parse_resp_header(bytes),
+            ParserState::Body(remaining) => {
+                Ok(Some(consume(bytes, remaining, ParserState::Body, None)))
             }
+            ParserState::Chunk(remaining) => Ok(Some(consume(
+                bytes,
+                remaining,
+                ParserState::Chunk,
+                Some(ParserState::ChunkSize),
+            ))),
             ParserState::ChunkSize => match httparse::parse_chunk_size(bytes) {
                 Ok(httparse::Status::Complete((used, 0))) => {
                     Ok(Some((used, Some(ParserState::Trailer))))
@@ -92,7 +97,7 @@ impl Reader {
                     Ok(Some((used, Some(ParserState::Chunk(usize::try_from(size)? + 2)))))
                 }
                 Ok(httparse::Status::Partial) => Ok(None),
-                Err(_) => bail!("invalid chunk size: {}", shown(bytes)),
+                Err(_) => bail!("invalid chunk size: {}", excerpt(bytes)),
             },
             ParserState::Trailer => {
                 let line = bytes.iter().position(|byte| *byte == b'\n');
@@ -103,29 +108,31 @@ impl Reader {
 }
 
 /// Consumes up to `left` bytes: the state is `more` until all have arrived, and `then` after that.
-fn part(
+fn consume(
     bytes: &[u8],
-    left: usize,
+    remaining: usize,
     more: fn(usize) -> ParserState,
     then: Option<ParserState>,
 ) -> (usize, Option<ParserState>) {
-    match left.checked_sub(bytes.len()) {
-        None | Some(0) => (left, then),
+    match remaining.checked_sub(bytes.len()) {
+        None | Some(0) => (remaining, then),
         Some(rest) => (bytes.len(), Some(more(rest))),
     }
 }
 
-fn http_head(bytes: &[u8]) -> Result<Step> {
+fn parse_http_headers(bytes: &[u8]) -> Result<ParseStep> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut head = httparse::Response::new(&mut headers);
-    let parsed =
-        head.parse(bytes).with_context(|| format!("invalid HTTP response: {}", shown(bytes)))?;
+    let mut response = httparse::Response::new(&mut headers);
+    let parsed = response
+        .parse(bytes)
+        .with_context(|| format!("invalid HTTP response: {}", excerpt(bytes)))?;
     let httparse::Status::Complete(used) = parsed else { return Ok(None) };
-    if !matches!(head.code, Some(200 | 201)) {
-        bail!("answered {}: {}", head.code.unwrap_or_default(), shown(bytes));
+    if !matches!(response.code, Some(200 | 201)) {
+        bail!("answered {}: {}", response.code.unwrap_or_default(), excerpt(bytes));
     }
     let value = |name: &str| {
-        head.headers
+        response
+            .headers
             .iter()
             .find(|header| header.name.eq_ignore_ascii_case(name))
             .map(|header| header.value)
@@ -139,11 +146,11 @@ fn http_head(bytes: &[u8]) -> Result<Step> {
         Some(coding) if coding.eq_ignore_ascii_case(b"chunked") => {
             Ok(Some((used, Some(ParserState::ChunkSize))))
         }
-        _ => bail!("a response without a length: {}", shown(bytes)),
+        _ => bail!("a response without a length: {}", excerpt(bytes)),
     }
 }
 
-fn resp_head(bytes: &[u8]) -> Result<Step> {
+fn parse_resp_header(bytes: &[u8]) -> Result<ParseStep> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let line = bytes.get(..end).unwrap_or_default().trim_ascii_end();
     match line.split_first() {
@@ -153,52 +160,57 @@ fn resp_head(bytes: &[u8]) -> Result<Step> {
             let length =
                 std::str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
             let length =
-                length.with_context(|| format!("Redis has no such value: {}", shown(bytes)))?;
+                length.with_context(|| format!("Redis has no such value: {}", excerpt(bytes)))?;
             Ok(Some((end + 1, Some(ParserState::Body(length + 2)))))
         }
-        _ => bail!("Redis answered {}", shown(bytes)),
+        _ => bail!("Redis answered {}", excerpt(bytes)),
     }
 }
 
-fn shown(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes.get(..SHOWN_BYTES).unwrap_or(bytes)).escape_debug().to_string()
+fn excerpt(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.get(..EXCERPT_BYTES).unwrap_or(bytes)).escape_debug().to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PLAIN: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nContent-Length: 5\r\n\r\nhello";
+    const WITH_LENGTH: &[u8] =
+        b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nContent-Length: 5\r\n\r\nhello";
     const EMPTY: &[u8] = b"HTTP/1.1 201 Created\r\ncontent-length: 0\r\n\r\n";
     const CHUNKED: &[u8] =
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1A\r\nabcdefghijklmnopqrstuvwxyz\r\n0\r\n\r\n";
-    const TRAILED: &[u8] =
+    const WITH_TRAILER: &[u8] =
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nA: b\r\n\r\n";
 
     #[test]
-    fn an_answer_ends_where_it_ends_however_it_is_cut() {
+    fn response_end_is_found_for_every_split() {
         let resp: [&[u8]; 3] = [b"+OK\r\n", b"$3\r\na\nb\r\n", b"$0\r\n\r\n"];
-        let http = [PLAIN, EMPTY, CHUNKED, TRAILED].map(|answer| (Protocol::Http, answer));
-        for (protocol, answer) in
-            http.into_iter().chain(resp.map(|answer| (Protocol::Resp, answer)))
+        let http =
+            [WITH_LENGTH, EMPTY, CHUNKED, WITH_TRAILER].map(|response| (Protocol::Http, response));
+        for (protocol, response) in
+            http.into_iter().chain(resp.map(|response| (Protocol::Resp, response)))
         {
-            for cut in 1..answer.len() {
-                let mut reader = Reader::new(protocol);
-                let shown = String::from_utf8_lossy(answer);
-                assert!(!reader.feed(&answer[..cut]).unwrap(), "{shown} cut at {cut}");
-                assert!(reader.feed(&answer[cut..]).unwrap(), "{shown} cut at {cut}");
-                assert!(reader.feed(answer).unwrap(), "the next one after {shown} cut at {cut}");
+            for cut in 1..response.len() {
+                let mut reader = ResponseParser::new(protocol);
+                let excerpt = String::from_utf8_lossy(response);
+                assert!(!reader.feed(&response[..cut]).unwrap(), "{excerpt} cut at {cut}");
+                assert!(reader.feed(&response[cut..]).unwrap(), "{excerpt} cut at {cut}");
+                assert!(
+                    reader.feed(response).unwrap(),
+                    "the next one after {excerpt} cut at {cut}"
+                );
             }
-            let mut reader = Reader::new(protocol);
+            let mut reader = ResponseParser::new(protocol);
             let ends: Vec<bool> =
-                answer.iter().map(|byte| reader.feed(&[*byte]).unwrap()).collect();
-            assert_eq!(ends.iter().position(|whole| *whole), Some(answer.len() - 1));
+                response.iter().map(|byte| reader.feed(&[*byte]).unwrap()).collect();
+            assert_eq!(ends.iter().position(|is_complete| *is_complete), Some(response.len() - 1));
         }
     }
 
     #[test]
-    fn what_is_no_success_is_an_error_that_shows_it() {
-        for (protocol, answer) in [
+    fn failed_or_malformed_response_is_an_error() {
+        for (protocol, response) in [
             (Protocol::Http, &b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"[..]),
             (Protocol::Http, b"HTTP/1.1 200 OK\r\n\r\n"),
             (Protocol::Http, b"-ERR no\r\n"),
@@ -206,10 +218,10 @@ mod tests {
             (Protocol::Resp, b"$-1\r\n"),
             (Protocol::Resp, b"+OK\r\n+OK\r\n"),
         ] {
-            let error = Reader::new(protocol).feed(answer).unwrap_err();
+            let error = ResponseParser::new(protocol).feed(response).unwrap_err();
             assert!(!format!("{error:#}").is_empty());
         }
-        let error = Reader::new(Protocol::Http)
+        let error = ResponseParser::new(Protocol::Http)
             .feed(b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\ngone")
             .unwrap_err();
         assert!(error.to_string().contains("404") && error.to_string().contains("gone"), "{error}");

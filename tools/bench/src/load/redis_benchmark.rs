@@ -5,16 +5,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
 
-use super::{Sample, Server};
+use super::{LoadTarget, Sample};
 use crate::{
     tools::run_tool,
-    usage::{Meter, tools_time},
+    usage::{Meter, children_time},
     workload::{VALUE_BYTES, keys},
 };
 
 /// The test that redis-benchmark runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Test {
+pub(crate) enum RedisBenchmarkTest {
     /// GET of one key.
     HotGet,
     /// GET of random keys.
@@ -26,13 +26,13 @@ pub(crate) enum Test {
 /// redis-benchmark on a Redis server. It takes a number of requests instead of a duration, which is estimated from the last rate.
 #[derive(Debug, Clone)]
 pub(crate) struct RedisBenchmark {
-    server: Server,
-    test: Test,
+    server: LoadTarget,
+    test: RedisBenchmarkTest,
     rate: Option<f64>,
 }
 
 impl RedisBenchmark {
-    pub(crate) const fn new(server: Server, test: Test) -> Self {
+    pub(crate) const fn new(server: LoadTarget, test: RedisBenchmarkTest) -> Self {
         Self { server, test, rate: None }
     }
 
@@ -56,16 +56,16 @@ impl RedisBenchmark {
         command.arg("-p").arg(self.server.port.to_string()).arg("-d").arg(VALUE_BYTES.to_string());
         command.arg("-c").arg(connections.to_string()).arg("-n").arg(requests.to_string());
         let name = match self.test {
-            Test::Set => "set",
-            Test::HotGet | Test::RandomGet => "get",
+            RedisBenchmarkTest::Set => "set",
+            RedisBenchmarkTest::HotGet | RedisBenchmarkTest::RandomGet => "get",
         };
         command.args(["-t", name]);
-        if self.test != Test::HotGet {
+        if self.test != RedisBenchmarkTest::HotGet {
             command.arg("-r").arg(keys().to_string());
         }
-        let (meter, before) = (Meter::start(self.server.pid)?, tools_time()?);
+        let (meter, before) = (Meter::start(self.server.pid)?, children_time()?);
         let text = run_tool("redis-benchmark", command, Duration::from_secs(120)).await?;
-        let usage = meter.stop(tools_time()?.saturating_sub(before))?;
+        let usage = meter.stop(children_time()?.saturating_sub(before))?;
         Ok(Sample { usage: Some(usage), ..parse(&text, name, requests)? })
     }
 }
@@ -97,12 +97,12 @@ fn cells(line: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"\n\
+    const VALID_OUTPUT: &str = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"\n\
         \"SET\",\"12345.50\",\"4.1\",\"0.5\",\"4.0\",\"5.0\",\"7.5\",\"9.0\"\n";
 
     #[test]
-    fn a_row_is_a_rate_and_two_percentiles() {
-        let sample = parse(GOOD, "set", 10).unwrap();
+    fn row_is_parsed_into_rate_and_percentiles() {
+        let sample = parse(VALID_OUTPUT, "set", 10).unwrap();
         assert_eq!(
             (sample.requests, sample.per_second, sample.p50_us, sample.p99_us),
             (10, 12345.5, 4000.0, 7500.0)
@@ -110,16 +110,18 @@ mod tests {
     }
 
     #[test]
-    fn warnings_before_the_table_do_not_matter() {
-        let text = format!("WARNING: could not fetch server CONFIG\n{GOOD}");
+    fn warnings_before_the_csv_are_ignored() {
+        let text = format!("WARNING: could not fetch server CONFIG\n{VALID_OUTPUT}");
         assert_eq!(parse(&text, "set", 10).unwrap().per_second, 12345.5);
     }
 
     #[test]
-    fn another_test_or_a_missing_column_is_an_error() {
-        assert!(parse(GOOD, "get", 10).is_err());
-        assert!(parse(&GOOD.replace("p99_latency_ms", "p98_latency_ms"), "set", 10).is_err());
-        assert!(parse(&GOOD.replace("12345.50", "0.00"), "set", 10).is_err());
+    fn missing_row_or_column_is_an_error() {
+        assert!(parse(VALID_OUTPUT, "get", 10).is_err());
+        assert!(
+            parse(&VALID_OUTPUT.replace("p99_latency_ms", "p98_latency_ms"), "set", 10).is_err()
+        );
+        assert!(parse(&VALID_OUTPUT.replace("12345.50", "0.00"), "set", 10).is_err());
         assert!(parse("", "set", 10).is_err());
     }
 }

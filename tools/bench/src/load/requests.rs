@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use super::{
-    dialects::{Dialect, Values},
+    dialects::{Dialect, ValuePool},
     operation::Operation,
 };
 use crate::workload::scattered;
@@ -20,17 +20,17 @@ const TEXT_BYTES: usize = 1_000_000;
 /// The number of zipfian keys that are drawn before the run. They repeat after that.
 const DRAWS: usize = 1 << 20;
 /// Bytes of the requests that are made before a run.
-const MADE_BYTES_MAX: usize = 32 << 20;
+const PREBUILT_BYTES_MAX: usize = 32 << 20;
 /// Their number.
-const MADE_MAX: usize = 1 << 16;
+const PREBUILT_REQUESTS_MAX: usize = 1 << 16;
 /// With more keys the requests of a run that repeats them would find a part of the keys in the caches.
-const MADE_KEYS_MAX: u64 = 1_000_000;
+const PREBUILT_KEYS_MAX: u64 = 1_000_000;
 /// The skew of the zipfian distribution; YCSB's default.
 const THETA: f64 = 0.99;
 
 /// The distribution of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keys {
+pub(crate) enum KeyDistribution {
     One(u64),
     /// Uniform over the keys below this number.
     Uniform(u64),
@@ -44,44 +44,44 @@ pub(crate) enum Keys {
 
 /// Whether a request reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Read,
     Write,
 }
 
 /// A workload: an operation, a distribution of keys, and the size of values.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct WorkloadSpec {
     pub(crate) operation: Operation,
-    pub(crate) keys: Keys,
+    pub(crate) keys: KeyDistribution,
     pub(crate) value_bytes: usize,
 }
 
 /// Generates the requests of one run.
 pub(super) struct Requests {
-    plan: Plan,
+    plan: WorkloadSpec,
     dialect: Dialect,
     random: SmallRng,
-    values: Values,
+    values: ValuePool,
     draws: Vec<u32>,
     body: Vec<u8>,
     keys: Vec<u64>,
-    made: Made,
+    prebuilt: PrebuiltRequests,
 }
 
 /// Requests that were made before the run, one after the other.
 #[derive(Default)]
-struct Made {
+struct PrebuiltRequests {
     bytes: Vec<u8>,
     /// Where each ends, and what it is.
-    ends: Vec<(usize, Kind)>,
+    ends: Vec<(usize, RequestKind)>,
 }
 
-impl Made {
-    fn write(&self, number: u64, out: &mut Vec<u8>) -> Option<Kind> {
-        let place = usize::try_from(number).unwrap_or(0) % self.ends.len().max(1);
-        let (end, kind) = *self.ends.get(place)?;
-        let start = place
+impl PrebuiltRequests {
+    fn write(&self, number: u64, out: &mut Vec<u8>) -> Option<RequestKind> {
+        let index = usize::try_from(number).unwrap_or(0) % self.ends.len().max(1);
+        let (end, kind) = *self.ends.get(index)?;
+        let start = index
             .checked_sub(1)
             .and_then(|before| self.ends.get(before))
             .map_or(0, |(end, _)| *end);
@@ -90,17 +90,17 @@ impl Made {
     }
 }
 
-impl Plan {
+impl WorkloadSpec {
     /// Does the expensive work before the run.
     pub(super) fn prepare(self, dialect: Dialect) -> Result<Requests> {
         let Self { operation, keys, value_bytes } = self;
-        ensure!(dialect.knows(operation), "{dialect:?} has no {operation:?}");
+        ensure!(dialect.supports(operation), "{dialect:?} has no {operation:?}");
         let mut random = SmallRng::seed_from_u64(SEED.fetch_add(1, Ordering::Relaxed));
         let draws = match keys {
-            Keys::Zipfian(count) => zipfian(count, &mut random)?,
+            KeyDistribution::Zipfian(count) => zipfian(count, &mut random)?,
             _ => Vec::new(),
         };
-        let values = Values::new(TEXT_BYTES, value_bytes, &mut random);
+        let values = ValuePool::new(TEXT_BYTES, value_bytes, &mut random);
         let mut requests = Requests {
             plan: self,
             dialect,
@@ -109,21 +109,23 @@ impl Plan {
             draws,
             body: Vec::new(),
             keys: Vec::new(),
-            made: Made::default(),
+            prebuilt: PrebuiltRequests::default(),
         };
         if matches!(
             keys,
-            Keys::One(_) | Keys::Uniform(..=MADE_KEYS_MAX) | Keys::Zipfian(..=MADE_KEYS_MAX)
+            KeyDistribution::One(_)
+                | KeyDistribution::Uniform(..=PREBUILT_KEYS_MAX)
+                | KeyDistribution::Zipfian(..=PREBUILT_KEYS_MAX)
         ) {
-            let mut made = Made::default();
-            for number in 0..MADE_MAX as u64 {
-                let kind = requests.make(number, &mut made.bytes);
-                made.ends.push((made.bytes.len(), kind));
-                if made.bytes.len() > MADE_BYTES_MAX {
+            let mut prebuilt = PrebuiltRequests::default();
+            for number in 0..PREBUILT_REQUESTS_MAX as u64 {
+                let kind = requests.generate(number, &mut prebuilt.bytes);
+                prebuilt.ends.push((prebuilt.bytes.len(), kind));
+                if prebuilt.bytes.len() > PREBUILT_BYTES_MAX {
                     break;
                 }
             }
-            requests.made = made;
+            requests.prebuilt = prebuilt;
         }
         Ok(requests)
     }
@@ -131,11 +133,11 @@ impl Plan {
 
 impl Requests {
     /// Appends the request with this number to `out`, and returns its kind.
-    pub(super) fn write(&mut self, number: u64, out: &mut Vec<u8>) -> Kind {
-        self.made.write(number, out).unwrap_or_else(|| self.make(number, out))
+    pub(super) fn write(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
+        self.prebuilt.write(number, out).unwrap_or_else(|| self.generate(number, out))
     }
 
-    fn make(&mut self, number: u64, out: &mut Vec<u8>) -> Kind {
+    fn generate(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
         match self.plan.operation {
             Operation::Get => self.get(number, out),
             Operation::Put => self.put(number, out),
@@ -148,36 +150,38 @@ impl Requests {
             Operation::Page { entries } => {
                 let key = self.key(number);
                 self.dialect.page(key, entries, &mut self.body, out);
-                Kind::Read
+                RequestKind::Read
             }
-            Operation::Batch { items, answer } => {
+            Operation::Batch { items, response } => {
                 self.choose_batch(number, items as u64);
                 self.values.choose(&mut self.random);
-                self.dialect.batch(&self.keys, &self.values, answer, &mut self.body, out);
-                Kind::Write
+                self.dialect.batch(&self.keys, &self.values, response, &mut self.body, out);
+                RequestKind::Write
             }
         }
     }
 
-    fn get(&mut self, number: u64, out: &mut Vec<u8>) -> Kind {
+    fn get(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
         let key = self.key(number);
         self.dialect.get(key, &mut self.body, out);
-        Kind::Read
+        RequestKind::Read
     }
 
-    fn put(&mut self, number: u64, out: &mut Vec<u8>) -> Kind {
+    fn put(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
         let key = self.key(number);
         self.values.choose(&mut self.random);
         self.dialect.put(key, self.values.first(), &mut self.body, out);
-        Kind::Write
+        RequestKind::Write
     }
 
     fn key(&mut self, number: u64) -> u64 {
         match self.plan.keys {
-            Keys::One(key) => key,
-            Keys::Uniform(count) | Keys::Scattered(count) => self.random.random_range(0..count),
-            Keys::Cycle(count) => number % count,
-            Keys::Zipfian(_) => {
+            KeyDistribution::One(key) => key,
+            KeyDistribution::Uniform(count) | KeyDistribution::Scattered(count) => {
+                self.random.random_range(0..count)
+            }
+            KeyDistribution::Cycle(count) => number % count,
+            KeyDistribution::Zipfian(_) => {
                 let draw = self.draws.get(usize::try_from(number).unwrap_or(0) % DRAWS);
                 u64::from(draw.copied().unwrap_or(0))
             }
@@ -187,15 +191,17 @@ impl Requests {
     fn choose_batch(&mut self, number: u64, items: u64) {
         self.keys.clear();
         match self.plan.keys {
-            Keys::Scattered(count) => {
+            KeyDistribution::Scattered(count) => {
                 self.keys.extend((0..items).map(|item| scattered(number * items + item, count)))
             }
-            Keys::Uniform(count) | Keys::Zipfian(count) | Keys::Cycle(count) => {
+            KeyDistribution::Uniform(count)
+            | KeyDistribution::Zipfian(count)
+            | KeyDistribution::Cycle(count) => {
                 let batches = (count / items).max(1);
                 let batch = self.random.random_range(0..batches);
                 self.keys.extend((0..items).map(|item| item * batches + batch));
             }
-            Keys::One(key) => self.keys.push(key),
+            KeyDistribution::One(key) => self.keys.push(key),
         }
     }
 }
@@ -209,9 +215,9 @@ fn zipfian(count: u64, random: &mut SmallRng) -> Result<Vec<u32>> {
             Some(*sum)
         })
         .collect();
-    let all = sums.last().copied().unwrap_or(1.0);
+    let total = sums.last().copied().unwrap_or(1.0);
     let mut draw = || {
-        let share = random.random::<f64>() * all;
+        let share = random.random::<f64>() * total;
         let rank = sums.partition_point(|sum| *sum < share) as u64;
         Ok(u32::try_from(scattered(rank.min(count - 1), count))?)
     };
@@ -223,14 +229,14 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
-    use crate::load::BatchAnswer;
+    use crate::load::BatchResponse;
 
-    fn requests(operation: Operation, keys: Keys) -> Requests {
-        Plan { operation, keys, value_bytes: 10 }.prepare(Dialect::Kvstore).unwrap()
+    fn requests(operation: Operation, keys: KeyDistribution) -> Requests {
+        WorkloadSpec { operation, keys, value_bytes: 10 }.prepare(Dialect::Kvstore).unwrap()
     }
 
     #[test]
-    fn the_most_popular_key_has_the_zipfians_share() {
+    fn key_frequencies_follow_the_zipf_distribution() {
         let draws = zipfian(1_000, &mut SmallRng::seed_from_u64(1)).unwrap();
         let share = |key: u64| {
             draws.iter().filter(|draw| u64::from(**draw) == key).count() as f64 / DRAWS as f64
@@ -242,46 +248,50 @@ mod tests {
     }
 
     #[test]
-    fn a_mix_has_its_share_of_reads() {
-        let mut requests = requests(Operation::Mix { reads_percent: 95 }, Keys::Uniform(100));
+    fn mix_has_the_configured_read_percentage() {
+        let mut requests =
+            requests(Operation::Mix { reads_percent: 95 }, KeyDistribution::Uniform(100));
         let reads = (0..10_000)
-            .filter(|number| requests.write(*number, &mut Vec::new()) == Kind::Read)
+            .filter(|number| requests.write(*number, &mut Vec::new()) == RequestKind::Read)
             .count();
         assert!((9_300..9_700).contains(&reads), "{reads} of 10,000");
     }
 
     #[test]
-    fn no_key_is_twice_in_a_batch() {
-        for keys in [Keys::Uniform(1_000), Keys::Scattered(1_000)] {
+    fn batch_has_no_duplicate_keys() {
+        for keys in [KeyDistribution::Uniform(1_000), KeyDistribution::Scattered(1_000)] {
             let mut requests =
-                requests(Operation::Batch { items: 10, answer: BatchAnswer::Entries }, keys);
-            let mut met = HashSet::new();
+                requests(Operation::Batch { items: 10, response: BatchResponse::Entries }, keys);
+            let mut covered = HashSet::new();
             for number in 0..100 {
                 requests.choose_batch(number, 10);
                 assert_eq!(requests.keys.iter().collect::<HashSet<_>>().len(), 10, "{keys:?}");
-                met.extend(requests.keys.clone());
+                covered.extend(requests.keys.clone());
             }
             assert!(
-                met.iter().all(|key| *key < 1_000) && met.len() > 500,
+                covered.iter().all(|key| *key < 1_000) && covered.len() > 500,
                 "{keys:?} met {}",
-                met.len()
+                covered.len()
             );
         }
     }
 
     #[test]
-    fn no_run_draws_again_what_one_before_it_drew() {
+    fn each_run_draws_different_keys() {
         let drawn = || {
-            let mut requests = requests(Operation::Get, Keys::Uniform(1_000_000_000));
+            let mut requests = requests(Operation::Get, KeyDistribution::Uniform(1_000_000_000));
             (0..100).map(|number| requests.key(number)).collect::<HashSet<_>>()
         };
         assert_eq!(drawn().intersection(&drawn()).count(), 0);
     }
 
     #[test]
-    fn redis_has_no_pages() {
-        let plan =
-            Plan { operation: Operation::Page { entries: 5 }, keys: Keys::One(1), value_bytes: 1 };
+    fn redis_does_not_support_pages() {
+        let plan = WorkloadSpec {
+            operation: Operation::Page { entries: 5 },
+            keys: KeyDistribution::One(1),
+            value_bytes: 1,
+        };
         assert!(plan.prepare(Dialect::Redis).is_err());
     }
 }

@@ -36,12 +36,12 @@ impl Timer {
         if self.armed == Some(at) {
             return Ok(());
         }
-        let left = at.saturating_duration_since(now);
+        let remaining = at.saturating_duration_since(now);
         let none = Timespec { tv_sec: 0, tv_nsec: 0 };
         // A value of zero would disarm the timer.
         let value = Timespec {
-            tv_sec: i64::try_from(left.as_secs())?,
-            tv_nsec: i64::from(left.subsec_nanos()).max(1),
+            tv_sec: i64::try_from(remaining.as_secs())?,
+            tv_nsec: i64::from(remaining.subsec_nanos()).max(1),
         };
         timerfd_settime(
             &self.descriptor,

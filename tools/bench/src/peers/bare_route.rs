@@ -11,8 +11,8 @@ use kvstore_testkit::{Process, free_port};
 use tokio::{net::TcpListener, process::Command};
 
 use crate::{
-    http::Http,
-    load::{Dialect, Server},
+    http::HttpClient,
+    load::{Dialect, LoadTarget},
     workload::{BASE, HOT_KEY, key_path},
 };
 
@@ -40,25 +40,26 @@ pub(crate) struct BareRoute {
 
 impl BareRoute {
     /// Starts the server with kvstore's response for the hot key.
-    pub(crate) async fn start(work: &Path, entry: &Bytes) -> Result<Self> {
-        let (port, file) = (free_port()?, work.join("entry.json"));
+    pub(crate) async fn start(work_dir: &Path, entry: &Bytes) -> Result<Self> {
+        let (port, file) = (free_port()?, work_dir.join("entry.json"));
         std::fs::write(&file, entry)?;
         let mut command =
             Command::new(std::env::current_exe().context("the path of this program")?);
         command.arg("bare-route").arg("--port").arg(port.to_string()).arg("--entry").arg(&file);
-        let mut process = Process::start("the bare route", command, work.join("bare-route.txt"))?;
-        process.wait_ready(|| async { Http::connect(port).await.is_ok() }).await?;
-        let answer = Http::connect(port).await?.get(&key_path(HOT_KEY)).await?;
+        let mut process =
+            Process::start("the bare route", command, work_dir.join("bare-route.txt"))?;
+        process.wait_ready(|| async { HttpClient::connect(port).await.is_ok() }).await?;
+        let response = HttpClient::connect(port).await?.get(&key_path(HOT_KEY)).await?;
         ensure!(
-            answer.status.is_success() && answer.body == *entry,
-            "the bare route answered {answer:?}"
+            response.status.is_success() && response.body == *entry,
+            "the bare route answered {response:?}"
         );
         Ok(Self { process, port })
     }
 
     /// The target for load generators. It answers GET of one key as kvstore does.
-    pub(crate) const fn server(&self) -> Server {
-        Server { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
+    pub(crate) const fn server(&self) -> LoadTarget {
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
     }
 
     pub(crate) async fn stop(mut self) -> Result<()> {
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_key_has_the_bytes_of_the_file() {
+    async fn every_key_returns_the_file_content() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("entry.json");
         std::fs::write(&file, r#"{"key":"a"}"#).unwrap();
@@ -81,15 +82,18 @@ mod tests {
             serve(port, &file, &mut out).await
         });
         let mut http = loop {
-            match Http::connect(port).await {
+            match HttpClient::connect(port).await {
                 Ok(http) => break http,
                 Err(_) => assert!(!server.is_finished(), "the route ended before it answered"),
             }
             kvstore_testkit::pause().await;
         };
         for number in [0, HOT_KEY] {
-            let answer = http.get(&key_path(number)).await.unwrap();
-            assert_eq!((answer.status.as_u16(), &answer.body[..]), (200, &br#"{"key":"a"}"#[..]));
+            let response = http.get(&key_path(number)).await.unwrap();
+            assert_eq!(
+                (response.status.as_u16(), &response.body[..]),
+                (200, &br#"{"key":"a"}"#[..])
+            );
         }
         assert_eq!(http.get("/elsewhere").await.unwrap().status, 404);
         server.abort();

@@ -11,8 +11,11 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::{
-    http::Http,
-    load::{BatchAnswer, Dialect, Keys, Load, Operation, Pace, Plan, Server, Stop},
+    http::HttpClient,
+    load::{
+        BatchResponse, Dialect, KeyDistribution, Load, LoadTarget, Operation, Pace, RunDeadline,
+        WorkloadSpec,
+    },
     workload::{HOT_KEY, VALUE_BYTES, key, keys},
 };
 
@@ -21,7 +24,7 @@ pub(crate) const BATCH_ITEMS: usize = 128;
 const LOADING_CONNECTIONS: usize = 8;
 /// More than any run writes. Old revisions count too, since the history is never compacted here.
 const QUOTA_BYTES: u64 = 8 << 30;
-const LOADING_MAX: Duration = Duration::from_secs(60);
+const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server. Its data directory is removed when it is dropped.
 pub(crate) struct Etcd {
@@ -32,22 +35,22 @@ pub(crate) struct Etcd {
 
 /// The response to a range request; the gateway sends 64-bit integers as strings.
 #[derive(Debug, Deserialize)]
-struct Range {
+struct RangeResponse {
     #[serde(default)]
-    kvs: Vec<Pair>,
+    kvs: Vec<KeyValue>,
     #[serde(default)]
     count: String,
 }
 
 #[derive(Debug, Deserialize)]
-struct Pair {
+struct KeyValue {
     value: String,
 }
 
 impl Etcd {
     /// Starts a server with a data directory below `work`, loads the keys, and checks them.
-    pub(crate) async fn start(work: &Path) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("etcd-").tempdir_in(work)?;
+    pub(crate) async fn start(work_dir: &Path) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("etcd-").tempdir_in(work_dir)?;
         let (process, port) = spawn_one(dir.path()).await?;
         let mut etcd = Self { process, port, dir };
         etcd.load().await?;
@@ -59,31 +62,36 @@ impl Etcd {
     }
 
     /// The target for load generators.
-    pub(crate) const fn server(&self) -> Server {
-        Server { port: self.port, pid: self.process.pid(), dialect: Dialect::Etcd }
+    pub(crate) const fn server(&self) -> LoadTarget {
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Etcd }
     }
 
     /// Writes every key, in as many batches as cover the key space once.
     async fn load(&self) -> Result<()> {
-        let operation = Operation::Batch { items: BATCH_ITEMS, answer: BatchAnswer::Minimal };
-        let plan = Plan { operation, keys: Keys::Scattered(keys()), value_bytes: VALUE_BYTES };
+        let operation = Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Minimal };
+        let plan = WorkloadSpec {
+            operation,
+            keys: KeyDistribution::Scattered(keys()),
+            value_bytes: VALUE_BYTES,
+        };
         let load = Load {
             server: self.server(),
             plan,
             connections: LOADING_CONNECTIONS,
             pace: Pace::Closed,
         };
-        let stop = Stop::after_requests(LOADING_MAX, keys().div_ceil(BATCH_ITEMS as u64));
+        let stop =
+            RunDeadline::after_requests(LOADING_TIMEOUT, keys().div_ceil(BATCH_ITEMS as u64));
         load.run(stop).await.context("loading etcd").map(drop)
     }
 
     /// Fails if keys are missing, or if the value of the hot key has the wrong size.
     pub(crate) async fn check(&self) -> Result<()> {
-        let mut http = Http::connect(self.port).await?;
+        let mut http = HttpClient::connect(self.port).await?;
         let encoded = |text: &str| BASE64_STANDARD.encode(text);
         let all =
             format!(r#"{{"key":"{}","range_end":"AA==","count_only":true}}"#, encoded(&key(0)));
-        let found: Range = http.post_json("/v3/kv/range", all).await?;
+        let found: RangeResponse = http.post_json("/v3/kv/range", all).await?;
         ensure!(
             found.count == keys().to_string(),
             "etcd holds {} keys instead of {}",
@@ -91,7 +99,7 @@ impl Etcd {
             keys()
         );
         let one = format!(r#"{{"key":"{}"}}"#, encoded(&key(HOT_KEY)));
-        let found: Range = http.post_json("/v3/kv/range", one).await?;
+        let found: RangeResponse = http.post_json("/v3/kv/range", one).await?;
         let value = found.kvs.first().context("etcd does not have the hot key")?;
         let bytes = BASE64_STANDARD.decode(&value.value)?.len();
         ensure!(bytes == VALUE_BYTES, "etcd has a value of {bytes} bytes");
@@ -108,8 +116,8 @@ async fn spawn_one(dir: &Path) -> Result<(Process, u16)> {
     let (mut process, port) = spawn(dir, 1)?.pop().context("one member")?;
     process
         .wait_ready(|| async {
-            let answer = async { Http::connect(port).await?.get("/health").await };
-            answer.await.is_ok_and(|answer| answer.status.is_success())
+            let response = async { HttpClient::connect(port).await?.get("/health").await };
+            response.await.is_ok_and(|response| response.status.is_success())
         })
         .await?;
     Ok((process, port))

@@ -13,11 +13,11 @@ use tokio::{
 };
 
 use crate::{
-    load::{Dialect, Server},
+    load::{Dialect, LoadTarget},
     workload::{HOT_KEY, VALUE_BYTES, key, keys, value},
 };
 
-const LOADING_MAX: Duration = Duration::from_secs(60);
+const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Commands per pipeline while loading.
 const LOADING_CHUNK: u64 = 1_000;
 /// The key that redis-benchmark uses without `-r`.
@@ -32,8 +32,8 @@ pub(crate) struct Redis {
 
 impl Redis {
     /// Starts a server with a data directory below `work`, loads the keys, and checks its configuration.
-    pub(crate) async fn start(work: &Path) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("redis-").tempdir_in(work)?;
+    pub(crate) async fn start(work_dir: &Path) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("redis-").tempdir_in(work_dir)?;
         let port = free_port()?;
         let mut command = Command::new("redis-server");
         command
@@ -45,33 +45,33 @@ impl Redis {
         command.args(["--auto-aof-rewrite-percentage", "0"]);
         let mut process = Process::start("redis-server", command, dir.path().join("output.txt"))?;
         process.wait_ready(|| async { Connection::open(port).await.is_ok() }).await?;
-        timeout(LOADING_MAX, load(port)).await.context("Redis took too long to load")??;
+        timeout(LOADING_TIMEOUT, load(port)).await.context("Redis took too long to load")??;
         let redis = Self { process, port, _dir: dir };
         redis.check().await?;
         Ok(redis)
     }
 
     /// The target for load generators.
-    pub(crate) const fn server(&self) -> Server {
-        Server { port: self.port, pid: self.process.pid(), dialect: Dialect::Redis }
+    pub(crate) const fn server(&self) -> LoadTarget {
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Redis }
     }
 
     /// Fails unless Redis syncs every write and holds the loaded keys.
     pub(crate) async fn check(&self) -> Result<()> {
         let mut connection = Connection::open(self.port).await?;
-        let setting = connection.ask("CONFIG GET appendfsync\r\n", 5).await?;
+        let setting = connection.query("CONFIG GET appendfsync\r\n", 5).await?;
         ensure!(setting.contains("always"), "Redis does not sync every write: {setting}");
-        let state = connection.ask("INFO persistence\r\n", 1).await?;
-        for wanted in ["aof_enabled:1", "aof_last_write_status:ok"] {
-            ensure!(state.contains(wanted), "Redis does not say {wanted}: {state}");
+        let state = connection.query("INFO persistence\r\n", 1).await?;
+        for expected in ["aof_enabled:1", "aof_last_write_status:ok"] {
+            ensure!(state.contains(expected), "Redis does not say {expected}: {state}");
         }
-        let answer = connection.ask(&format!("GET {}\r\n", key(HOT_KEY)), 1).await?;
+        let reply = connection.query(&format!("GET {}\r\n", key(HOT_KEY)), 1).await?;
         ensure!(
-            answer.trim_end().len() == VALUE_BYTES,
-            "Redis gave {answer} for a key that was loaded"
+            reply.trim_end().len() == VALUE_BYTES,
+            "Redis gave {reply} for a key that was loaded"
         );
-        let answer = connection.ask(&format!("GET {BENCHMARK_HOT_KEY}\r\n"), 1).await?;
-        ensure!(answer.trim_end().len() == VALUE_BYTES, "Redis gave {answer} for the hot key");
+        let reply = connection.query(&format!("GET {BENCHMARK_HOT_KEY}\r\n"), 1).await?;
+        ensure!(reply.trim_end().len() == VALUE_BYTES, "Redis gave {reply} for the hot key");
         Ok(())
     }
 
@@ -123,7 +123,7 @@ impl Connection {
     }
 
     /// Sends a command and reads its reply: a bulk string if `parts` is 1, otherwise this many lines of an array.
-    async fn ask(&mut self, command: &str, parts: usize) -> Result<String> {
+    async fn query(&mut self, command: &str, parts: usize) -> Result<String> {
         self.0.write_all(command.as_bytes()).await?;
         if parts > 1 {
             let mut lines = Vec::new();
@@ -132,11 +132,11 @@ impl Connection {
             }
             return Ok(lines.join(" "));
         }
-        let head = self.line().await?;
-        let length: usize = head
+        let header = self.line().await?;
+        let length: usize = header
             .strip_prefix('$')
             .and_then(|text| text.parse().ok())
-            .with_context(|| format!("Redis answered {head}"))?;
+            .with_context(|| format!("Redis answered {header}"))?;
         let mut bytes = vec![0; length + 2];
         self.0.read_exact(&mut bytes).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())

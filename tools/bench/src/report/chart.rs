@@ -9,12 +9,12 @@ const WIDTH: f64 = 720.0;
 const BAR_HEIGHT: f64 = 16.0;
 const LOAD_HEIGHT: f64 = 84.0;
 /// The start of the bars and the length of the longest one. Names are to their left, and rates to their right.
-const BARS_AT: f64 = 80.0;
+const BARS_X: f64 = 80.0;
 const BAR_MAX: f64 = 540.0;
 
 /// Draws the chart. It has an opaque background, so that it is readable on a dark page too.
 pub(super) fn draw(all: &[Measurement]) -> String {
-    let of = |load: &str, peer| {
+    let find = |load: &str, peer| {
         all.iter().find(|found| {
             found.connections == CONNECTIONS && found.load == load && found.peer == peer
         })
@@ -22,15 +22,17 @@ pub(super) fn draw(all: &[Measurement]) -> String {
     let loads: Vec<(&str, [f64; 3])> = all
         .iter()
         .filter(|found| found.peer == PEERS[0] && found.connections == CONNECTIONS)
-        .filter_map(|found| match PEERS.map(|peer| of(&found.load, peer)) {
+        .filter_map(|found| match PEERS.map(|peer| find(&found.load, peer)) {
             [Some(ours), Some(redis), Some(etcd)] => {
                 Some((found.load.as_str(), [ours.median, redis.median, etcd.median]))
             }
             _ => None,
         })
         .collect();
-    let most =
-        loads.iter().flat_map(|(_, rates)| rates).fold(1.0, |most: f64, rate| most.max(*rate));
+    let max_rate = loads
+        .iter()
+        .flat_map(|(_, rates)| rates)
+        .fold(1.0, |max_rate: f64, rate| max_rate.max(*rate));
     let height = 16.0 + LOAD_HEIGHT * loads.len() as f64;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"system-ui, sans-serif\" font-size=\"12\">\n\
@@ -41,15 +43,15 @@ pub(super) fn draw(all: &[Measurement]) -> String {
         svg += &format!(
             "<text x=\"12\" y=\"{top}\" font-weight=\"600\" fill=\"#0f172a\">{load}</text>\n"
         );
-        for (place, (peer, rate)) in PEERS.iter().zip(rates).enumerate() {
-            let y = top + 7.0 + (BAR_HEIGHT + 2.0) * place as f64;
-            let (length, middle) = ((rate / most * BAR_MAX).max(1.0), y + BAR_HEIGHT * 0.75);
-            let colour = if place == 0 { "#2563eb" } else { "#94a3b8" };
+        for (index, (peer, rate)) in PEERS.iter().zip(rates).enumerate() {
+            let y = top + 7.0 + (BAR_HEIGHT + 2.0) * index as f64;
+            let (length, middle) = ((rate / max_rate * BAR_MAX).max(1.0), y + BAR_HEIGHT * 0.75);
+            let color = if index == 0 { "#2563eb" } else { "#94a3b8" };
             svg += &format!(
                 "<text x=\"12\" y=\"{middle}\" fill=\"#334155\">{peer}</text>\
-                 <rect x=\"{BARS_AT}\" y=\"{y}\" width=\"{length:.0}\" height=\"{BAR_HEIGHT}\" rx=\"2\" fill=\"{colour}\"/>\
+                 <rect x=\"{BARS_X}\" y=\"{y}\" width=\"{length:.0}\" height=\"{BAR_HEIGHT}\" rx=\"2\" fill=\"{color}\"/>\
                  <text x=\"{:.0}\" y=\"{middle}\" fill=\"#334155\">{}</text>\n",
-                BARS_AT + length + 6.0,
+                BARS_X + length + 6.0,
                 super::tables::thousands(*rate)
             );
         }

@@ -41,7 +41,7 @@ pub(crate) struct Latency {
 
 /// The unit of a rate, and how many units one request has.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Unit {
+pub(crate) struct RateUnit {
     pub(crate) name: &'static str,
     pub(crate) per_request: f64,
 }
@@ -73,11 +73,11 @@ impl fmt::Display for Ratio {
     }
 }
 
-pub(crate) const REQUESTS: Unit = Unit { name: "requests", per_request: 1.0 };
+pub(crate) const REQUESTS: RateUnit = RateUnit { name: "requests", per_request: 1.0 };
 
 impl Measurement {
     /// The ratio of this rate to another one.
-    pub(crate) fn over(&self, other: &Self) -> Ratio {
+    pub(crate) fn ratio_to(&self, other: &Self) -> Ratio {
         let rounds =
             self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| ours / theirs).collect();
         Ratio { ours: self.median, theirs: other.median, rounds }
@@ -88,13 +88,13 @@ impl Measurement {
         load: &str,
         peer: &'static str,
         connections: usize,
-        unit: Unit,
+        unit: RateUnit,
         samples: &[Sample],
     ) -> Self {
         let all = |of: fn(&Sample) -> f64| samples.iter().map(of).collect::<Vec<f64>>();
         let middle = |of: fn(&Sample) -> Option<f64>| -> Option<f64> {
-            let told: Option<Vec<f64>> = samples.iter().map(of).collect();
-            told.filter(|told| !told.is_empty()).map(|told| median(&told))
+            let reported: Option<Vec<f64>> = samples.iter().map(of).collect();
+            reported.filter(|reported| !reported.is_empty()).map(|reported| median(&reported))
         };
         let rounds: Vec<f64> = all(|sample| sample.per_second)
             .into_iter()
@@ -122,9 +122,9 @@ impl Measurement {
 
 /// The median of CPU usage, and the memory usage of the last round.
 fn usage(samples: &[Sample]) -> Option<Usage> {
-    let told: Vec<Usage> = samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
-    let middle = |of: fn(&Usage) -> f64| median(&told.iter().map(of).collect::<Vec<f64>>());
-    let last = told.last()?;
+    let reported: Vec<Usage> = samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
+    let middle = |of: fn(&Usage) -> f64| median(&reported.iter().map(of).collect::<Vec<f64>>());
+    let last = reported.last()?;
     Some(Usage {
         server_cores: middle(|usage| usage.server_cores),
         generator_cores: middle(|usage| usage.generator_cores),
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_in_the_middle() {
+    fn median_handles_odd_even_and_empty_input() {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0]), 2.5);
         assert!(median(&[]).is_nan());

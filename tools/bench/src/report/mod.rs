@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use self::finding::Finding;
-pub(crate) use self::measurement::{Latency, Measurement, REQUESTS, Ratio, Unit, median};
+pub(crate) use self::measurement::{Latency, Measurement, REQUESTS, RateUnit, Ratio, median};
 use crate::{
     machine::Machine,
     progress::progress,
@@ -20,7 +20,7 @@ use crate::{
 
 /// A measurement without a target that could not run.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Missing {
+pub(crate) struct SkippedMeasurement {
     what: String,
     why: String,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Missing {
 /// The purpose of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Purpose {
+pub(crate) enum RunPurpose {
     /// A benchmark: every floor must be met.
     Judge,
     /// A smoke test: everything must run, at any speed.
@@ -41,18 +41,18 @@ pub(crate) struct Report {
     pub(crate) command: &'static str,
     pub(crate) machine: Machine,
     pub(crate) settings: Vec<(&'static str, String)>,
-    purpose: Purpose,
+    purpose: RunPurpose,
     pub(crate) measurements: Vec<Measurement>,
     pub(crate) latencies: Vec<Latency>,
     pub(crate) findings: Vec<Finding>,
-    missing: Vec<Missing>,
+    missing: Vec<SkippedMeasurement>,
 }
 
 impl Report {
     pub(crate) const fn new(
         command: &'static str,
         machine: Machine,
-        purpose: Purpose,
+        purpose: RunPurpose,
         settings: Vec<(&'static str, String)>,
     ) -> Self {
         Self {
@@ -74,7 +74,7 @@ impl Report {
         [peer, other]: [&str; 2],
         connections: usize,
     ) -> Option<Ratio> {
-        Some(self.measurement(load, peer, connections)?.over(self.measurement(
+        Some(self.measurement(load, peer, connections)?.ratio_to(self.measurement(
             load,
             other,
             connections,
@@ -88,8 +88,8 @@ impl Report {
     }
 
     /// Compares a measured value with its target, and records the verdict.
-    pub(crate) fn judge(&mut self, target: Target, figure: f64, detail: impl Into<String>) {
-        let verdict = target.judge(figure);
+    pub(crate) fn evaluate(&mut self, target: Target, figure: f64, detail: impl Into<String>) {
+        let verdict = target.evaluate(figure);
         self.findings.push(Finding {
             target,
             figure: Some(figure),
@@ -109,18 +109,18 @@ impl Report {
     }
 
     /// Records why a measurement without a target could not run, once per reason.
-    pub(crate) fn miss(&mut self, what: &str, why: impl Into<String>) {
+    pub(crate) fn record_skipped(&mut self, what: &str, why: impl Into<String>) {
         let why = why.into();
         progress!("{what} NOT RUN: {why}");
         if !self.missing.iter().any(|missing| missing.what == what && missing.why == why) {
-            self.missing.push(Missing { what: what.to_owned(), why });
+            self.missing.push(SkippedMeasurement { what: what.to_owned(), why });
         }
     }
 
     /// 0: all floors are met. 1: a floor is not met. 3: something did not run.
     pub(crate) fn exit_code(&self) -> ExitCode {
         let any = |verdict| self.findings.iter().any(|finding| finding.verdict == verdict);
-        if any(Verdict::NotMet) && self.purpose == Purpose::Judge {
+        if any(Verdict::NotMet) && self.purpose == RunPurpose::Judge {
             ExitCode::from(1)
         } else if any(Verdict::NotRun) || !self.missing.is_empty() {
             ExitCode::from(3)
@@ -139,7 +139,7 @@ impl Report {
             writeln!(
                 out,
                 "\nThroughput (closed loop)\n{}",
-                tables::measurements(&self.measurements, |of| self.ours(of))
+                tables::measurements(&self.measurements, |of| self.kvstore_ratio(of))
             )?;
         }
         if !self.latencies.is_empty() {
@@ -148,14 +148,14 @@ impl Report {
                 "\nLatency at a fixed rate (open loop, from the intended send time)\n{}",
                 tables::latencies(&self.latencies)
             )?;
-            if tables::is_any_busy(&self.latencies) {
-                writeln!(out, "{}", tables::BUSY)?;
+            if tables::is_any_saturated(&self.latencies) {
+                writeln!(out, "{}", tables::SATURATION_NOTE)?;
             }
         }
         if !self.findings.is_empty() {
             writeln!(out, "\n{}", tables::findings(&self.findings))?;
         }
-        for Missing { what, why } in &self.missing {
+        for SkippedMeasurement { what, why } in &self.missing {
             writeln!(out, "\nNOT RUN {what}: {why}")?;
         }
         Ok(())
@@ -174,8 +174,9 @@ impl Report {
     }
 
     /// The ratio of kvstore's rate to this one, under the same workload.
-    fn ours(&self, of: &Measurement) -> Option<f64> {
-        self.ratio(&of.load, ["kvstore", of.peer], of.connections).map(|ratio| ratio.median())
+    fn kvstore_ratio(&self, measurement: &Measurement) -> Option<f64> {
+        self.ratio(&measurement.load, ["kvstore", measurement.peer], measurement.connections)
+            .map(|ratio| ratio.median())
     }
 }
 
@@ -185,8 +186,12 @@ mod tests {
     use crate::{load::Sample, targets, usage::Usage};
 
     fn report() -> Report {
-        let mut report =
-            Report::new("bench", Machine::here(), Purpose::Judge, vec![("rounds", "3".to_owned())]);
+        let mut report = Report::new(
+            "bench",
+            Machine::detect(),
+            RunPurpose::Judge,
+            vec![("rounds", "3".to_owned())],
+        );
         for (peer, rates) in [("kvstore", [50.0, 80.0, 60.0]), ("redis", [100.0, 90.0, 120.0])] {
             let usage = Some(Usage {
                 server_cores: 1.2,
@@ -210,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_that_of_the_rounds_and_not_of_the_medians() {
+    fn ratio_is_the_median_of_per_round_ratios() {
         let report = report();
         let ratio = report.ratio("put", ["kvstore", "redis"], 64).unwrap();
         assert_eq!(
@@ -218,7 +223,8 @@ mod tests {
             (0.5, "60 against 100 a second; by rounds 0.50 0.89 0.50")
         );
         assert!(report.ratio("put", ["kvstore", "redis"], 1).is_none());
-        let text = tables::measurements(&report.measurements, |of| report.ours(of)).to_string();
+        let text =
+            tables::measurements(&report.measurements, |of| report.kvstore_ratio(of)).to_string();
         let redis = text.lines().find(|line| line.contains("redis")).unwrap();
         for cell in [" 0.50 ", " 1.20 ", " 73 ", " 0.020 ", " 12000.0 "] {
             assert!(redis.contains(cell), "{cell} in {text}");
@@ -226,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chart_shows_what_all_peers_ran() {
+    fn chart_shows_only_workloads_that_all_peers_ran() {
         let mut report = report();
         assert!(!chart::draw(&report.measurements).contains("put"), "etcd did not run it");
         let etcd = Measurement { peer: "etcd", median: 30.0, ..report.measurements[0].clone() };
@@ -246,21 +252,21 @@ mod tests {
     }
 
     #[test]
-    fn the_exit_code_tells_the_worst() {
+    fn exit_code_reflects_the_worst_result() {
         let mut report = report();
-        report.judge(targets::PUT_64, 0.9, "");
+        report.evaluate(targets::PUT_64, 0.9, "");
         assert_eq!(report.exit_code(), ExitCode::SUCCESS);
         report.not_run(targets::REOPEN, "no time");
         assert_eq!(report.exit_code(), ExitCode::from(3));
-        report.judge(targets::PUT_1, 0.1, "");
+        report.evaluate(targets::PUT_1, 0.1, "");
         assert_eq!(report.exit_code(), ExitCode::from(1));
     }
 
     #[test]
-    fn a_peer_that_did_not_run_is_told_once_and_is_no_success() {
+    fn skipped_peer_is_reported_once_and_sets_the_exit_code() {
         let mut report = report();
-        report.miss("etcd", "it is not installed");
-        report.miss("etcd", "it is not installed");
+        report.record_skipped("etcd", "it is not installed");
+        report.record_skipped("etcd", "it is not installed");
         assert_eq!((report.exit_code(), report.missing.len()), (ExitCode::from(3), 1));
         let mut text = Vec::new();
         report.print(&mut text).unwrap();
@@ -268,18 +274,18 @@ mod tests {
     }
 
     #[test]
-    fn a_try_must_run_and_need_not_be_fast() {
-        let mut report = Report { purpose: Purpose::Try, ..report() };
-        report.judge(targets::PUT_1, 0.1, "");
+    fn smoke_test_ignores_missed_targets_but_not_skipped_ones() {
+        let mut report = Report { purpose: RunPurpose::Try, ..report() };
+        report.evaluate(targets::PUT_1, 0.1, "");
         assert_eq!(report.exit_code(), ExitCode::SUCCESS);
         report.not_run(targets::REOPEN, "no time");
         assert_eq!(report.exit_code(), ExitCode::from(3));
     }
 
     #[test]
-    fn the_table_and_the_json_say_the_same() {
+    fn table_and_json_contain_the_same_findings() {
         let mut report = report();
-        report.judge(targets::PUT_64, 0.8, "800 against 1000");
+        report.evaluate(targets::PUT_64, 0.8, "800 against 1000");
         report.not_run(targets::REOPEN, "no time");
         let mut text = Vec::new();
         report.print(&mut text).unwrap();

@@ -10,7 +10,7 @@ use crate::usage::Usage;
 
 pub(super) fn measurements(
     all: &[Measurement],
-    ours: impl Fn(&Measurement) -> Option<f64>,
+    kvstore_ratio: impl Fn(&Measurement) -> Option<f64>,
 ) -> Table {
     let names = [
         "Load",
@@ -18,25 +18,26 @@ pub(super) fn measurements(
         "Server",
         "Per second",
         "Unit",
-        "kvstore/it",
+        "kvstore ratio",
         "p50 ms",
         "p99 ms",
         "CPU us/req",
     ];
-    let mut table = table(&[&names[..], &USAGE].concat());
+    let mut table = table(&[&names[..], &USAGE_COLUMNS].concat());
     let mut load = None;
     for found in all {
         let same = load.replace((&found.load, found.connections))
             == Some((&found.load, found.connections));
-        let against =
-            ours(found).filter(|_| found.peer != "kvstore").map(|ratio| format!("{ratio:.2}"));
+        let ratio_text = kvstore_ratio(found)
+            .filter(|_| found.peer != "kvstore")
+            .map(|ratio| format!("{ratio:.2}"));
         let mut row = vec![
             if same { String::new() } else { found.load.clone() },
             found.connections.to_string(),
             found.peer.to_owned(),
             thousands(found.median),
             found.unit.to_owned(),
-            against.unwrap_or_default(),
+            ratio_text.unwrap_or_default(),
             millis(found.p50_us),
             millis(found.p99_us),
             found.server_us.map_or(String::new(), |us| format!("{us:.1}")),
@@ -50,7 +51,7 @@ pub(super) fn measurements(
 pub(super) fn latencies(all: &[Latency]) -> Table {
     let names =
         ["Load", "Of peak", "Server", "Per second", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms"];
-    let mut table = table(&[&names[..], &USAGE].concat());
+    let mut table = table(&[&names[..], &USAGE_COLUMNS].concat());
     let mut load = None;
     for found in all {
         let same = load.replace((&found.load, found.percent_of_peak))
@@ -68,7 +69,7 @@ pub(super) fn latencies(all: &[Latency]) -> Table {
         ];
         let mut cost = usage(sample.usage);
         if let (Some(usage), [_, generator, ..]) =
-            (sample.usage.filter(|usage| is_busy(*usage)), &mut cost)
+            (sample.usage.filter(|usage| is_saturated(*usage)), &mut cost)
         {
             *generator = format!("{:.2} *", usage.generator_cores);
         }
@@ -79,7 +80,8 @@ pub(super) fn latencies(all: &[Latency]) -> Table {
 }
 
 pub(super) fn findings(all: &[Finding]) -> Table {
-    let mut table = table(&["Must reach", "Measured", "At least", "Reach for", "Verdict", "How"]);
+    let mut table =
+        table(&["Must reach", "Measured", "At least", "Reach for", "Verdict", "Details"]);
     for finding in all {
         let target = &finding.target;
         table.add_row([
@@ -87,8 +89,8 @@ pub(super) fn findings(all: &[Finding]) -> Table {
             finding.figure.map_or("-".to_owned(), |figure| {
                 format!("{figure:.3} {}", target.unit).trim_end().to_owned()
             }),
-            target.show(target.floor),
-            target.reach_for.map_or("-".to_owned(), |bound| target.show(bound)),
+            target.format_bound(target.floor),
+            target.reach_for.map_or("-".to_owned(), |bound| target.format_bound(bound)),
             finding.verdict.as_str().to_owned(),
             finding.detail.clone(),
         ]);
@@ -97,21 +99,21 @@ pub(super) fn findings(all: &[Finding]) -> Table {
 }
 
 /// CPU usage of the server and of the load generator, and the server's resident and anonymous memory.
-const USAGE: [&str; 4] = ["Cores", "Generator's", "RSS MB", "Anon. MB"];
+const USAGE_COLUMNS: [&str; 4] = ["Cores", "Generator cores", "RSS MB", "Anon. MB"];
 
 /// A load generator with this CPU usage is saturated, since it has one thread: latencies may be its own.
-const GENERATOR_CORES_BUSY: f64 = 0.95;
+const GENERATOR_CORES_SATURATED: f64 = 0.95;
 /// The footnote for a saturated load generator.
-pub(super) const BUSY: &str =
+pub(super) const SATURATION_NOTE: &str =
     "* the load generator (one thread) was saturated: the latencies may be its own";
 
 /// Whether the table needs the footnote.
-pub(super) fn is_any_busy(all: &[Latency]) -> bool {
-    all.iter().any(|found| found.sample.usage.is_some_and(is_busy))
+pub(super) fn is_any_saturated(all: &[Latency]) -> bool {
+    all.iter().any(|found| found.sample.usage.is_some_and(is_saturated))
 }
 
-fn is_busy(usage: Usage) -> bool {
-    usage.generator_cores >= GENERATOR_CORES_BUSY
+fn is_saturated(usage: Usage) -> bool {
+    usage.generator_cores >= GENERATOR_CORES_SATURATED
 }
 
 fn usage(usage: Option<Usage>) -> [String; 4] {
@@ -137,8 +139,8 @@ fn millis(us: f64) -> String {
 pub(super) fn thousands(figure: f64) -> String {
     let digits = format!("{figure:.0}");
     let mut out = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at) % 3 == 0 {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index) % 3 == 0 {
             out.push(',');
         }
         out.push(digit);
@@ -154,9 +156,9 @@ fn table<T: AsRef<str>>(header: &[T]) -> Table {
 }
 
 /// Aligns the columns in `words` to the left and all others to the right.
-fn aligned(mut table: Table, words: &[usize]) -> Table {
-    for (at, column) in table.column_iter_mut().enumerate() {
-        column.set_cell_alignment(if words.contains(&at) {
+fn aligned(mut table: Table, text_columns: &[usize]) -> Table {
+    for (index, column) in table.column_iter_mut().enumerate() {
+        column.set_cell_alignment(if text_columns.contains(&index) {
             CellAlignment::Left
         } else {
             CellAlignment::Right
@@ -170,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_short() {
+    fn numbers_are_formatted_compactly() {
         assert_eq!(
             [0.0, 12.0, 999.6, 1_000.0, 1_234_567.8].map(thousands),
             ["0", "12", "1,000", "1,000", "1,234,568"]

@@ -1,25 +1,25 @@
-//! `Bench`: the shared context of the groups of the standard benchmark.
+//! `StandardBench`: the shared context of the groups of the standard benchmark.
 
 use std::path::Path;
 
-use crate::{kvstore::Setup, report::Purpose, rounds::Schedule};
+use crate::{kvstore::Setup, report::RunPurpose, rounds::Schedule};
 
 /// The context that the groups share.
-pub(super) struct Bench<'a> {
+pub(super) struct StandardBench<'a> {
     pub(super) binary: &'a Path,
-    pub(super) work: &'a Path,
+    pub(super) work_dir: &'a Path,
     pub(super) schedule: Schedule,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: RunPurpose,
 }
 
-impl<'a> Bench<'a> {
+impl<'a> StandardBench<'a> {
     /// Whether this is a smoke test.
     pub(super) fn is_quick(&self) -> bool {
-        self.purpose == Purpose::Try
+        self.purpose == RunPurpose::Try
     }
 
     /// The configuration of a server with default settings.
     pub(super) const fn setup(&self) -> Setup<'a> {
-        Setup { binary: self.binary, work: self.work, cgroup: None, settings: Vec::new() }
+        Setup { binary: self.binary, work_dir: self.work_dir, cgroup: None, settings: Vec::new() }
     }
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use super::{bench::Bench, servers::Servers};
+use super::{bench::StandardBench, servers::Servers};
 use crate::{
     load::{
-        BatchAnswer, Keys, Operation, Plan, Server,
-        redis_benchmark::{RedisBenchmark, Test},
+        BatchResponse, KeyDistribution, LoadTarget, Operation, WorkloadSpec,
+        redis_benchmark::{RedisBenchmark, RedisBenchmarkTest},
     },
     peers::etcd,
-    report::{Report, Unit},
-    rounds::{Contender, Runner, alternate, on_each},
+    report::{RateUnit, Report},
+    rounds::{Contender, Runner, on_each, run_interleaved},
     targets::{self, Target},
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, keys},
 };
@@ -27,8 +27,8 @@ const RANDOM_GET: &str = "GET, random keys";
 const BATCH: &str = "batch of 1,000, durable";
 const BATCH_ENTRIES: &str = "the same, answered with all entries";
 const PAGE: &str = "page of 100";
-const ITEMS: Unit = Unit { name: "items", per_request: BATCH_ITEMS as f64 };
-const ETCD_ITEMS: Unit = Unit { name: "items", per_request: etcd::BATCH_ITEMS as f64 };
+const ITEMS: RateUnit = RateUnit { name: "items", per_request: BATCH_ITEMS as f64 };
+const ETCD_ITEMS: RateUnit = RateUnit { name: "items", per_request: etcd::BATCH_ITEMS as f64 };
 /// With 256 batches in flight the first responses take a second.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(4);
 const MIXED_CONNECTIONS: &[usize] = &[64];
@@ -40,7 +40,7 @@ const MIX_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys", 95);
 /// Measures a group at each number of connections, and compares the results with its targets.
 pub(super) async fn measure(
     group: &str,
-    bench: &Bench<'_>,
+    bench: &StandardBench<'_>,
     servers: &mut Servers,
     report: &mut Report,
 ) -> Result<()> {
@@ -53,47 +53,58 @@ pub(super) async fn measure(
     }
     for connections in schedule.connections {
         for mut contenders in contenders(group, servers)? {
-            let measured = alternate(&mut contenders, *connections, schedule, report).await;
+            let measured = run_interleaved(&mut contenders, *connections, schedule, report).await;
             // On a slow machine the server sheds load: of 256 concurrent batches some get a 503, and there is no rate to report.
             if let Err(error) = measured {
                 servers.check().await?;
-                report.miss(&format!("{group}, {connections} connections"), format!("{error:#}"));
+                report.record_skipped(
+                    &format!("{group}, {connections} connections"),
+                    format!("{error:#}"),
+                );
             }
         }
     }
     servers.check().await?;
-    judge(group, report)
+    evaluate_targets(group, report)
 }
 
-pub(super) const fn plan(operation: Operation, keys: Keys) -> Plan {
-    Plan { operation, keys, value_bytes: VALUE_BYTES }
+pub(super) const fn plan(operation: Operation, keys: KeyDistribution) -> WorkloadSpec {
+    WorkloadSpec { operation, keys, value_bytes: VALUE_BYTES }
 }
 
-pub(super) fn mix(reads_percent: u32) -> Plan {
-    plan(Operation::Mix { reads_percent }, Keys::Zipfian(keys()))
+pub(super) fn mix(reads_percent: u32) -> WorkloadSpec {
+    plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(keys()))
 }
 
 /// The workloads of a group, each with the servers that run it.
 fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
     Ok(match group {
         "hot-get" => {
-            vec![and_redis_benchmark(
-                on_each(HOT_GET, plan(Operation::Get, Keys::One(HOT_KEY)), &servers.readers()),
-                Test::HotGet,
+            vec![with_redis_benchmark(
+                on_each(
+                    HOT_GET,
+                    plan(Operation::Get, KeyDistribution::One(HOT_KEY)),
+                    &servers.readers(),
+                ),
+                RedisBenchmarkTest::HotGet,
                 servers,
             )]
         }
         "random-get" => {
             let get = on_each(
                 RANDOM_GET,
-                plan(Operation::Get, Keys::Uniform(keys())),
+                plan(Operation::Get, KeyDistribution::Uniform(keys())),
                 &servers.readers(),
             );
-            vec![and_redis_benchmark(get, Test::RandomGet, servers)]
+            vec![with_redis_benchmark(get, RedisBenchmarkTest::RandomGet, servers)]
         }
         "put" => {
-            let put = on_each(PUT, plan(Operation::Put, Keys::Uniform(keys())), &servers.writers());
-            vec![and_redis_benchmark(put, Test::Set, servers)]
+            let put = on_each(
+                PUT,
+                plan(Operation::Put, KeyDistribution::Uniform(keys())),
+                &servers.writers(),
+            );
+            vec![with_redis_benchmark(put, RedisBenchmarkTest::Set, servers)]
         }
         "batch" => vec![batches(servers)],
         "pages" => {
@@ -101,13 +112,13 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
                 PAGE,
                 plan(
                     Operation::Page { entries: PAGE_ENTRIES },
-                    Keys::Uniform(keys() - PAGE_ENTRIES as u64),
+                    KeyDistribution::Uniform(keys() - PAGE_ENTRIES as u64),
                 ),
-                &paged(servers),
+                &range_query_servers(servers),
             );
             pages.extend(on_each(
                 PAGE,
-                plan(Operation::Get, Keys::One(HOT_KEY)),
+                plan(Operation::Get, KeyDistribution::One(HOT_KEY)),
                 &[("bare route", servers.bare.server())],
             ));
             vec![pages]
@@ -120,14 +131,14 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
 }
 
 /// The servers that support range queries.
-fn paged(servers: &Servers) -> Vec<(&'static str, Server)> {
+fn range_query_servers(servers: &Servers) -> Vec<(&'static str, LoadTarget)> {
     servers.writers().into_iter().filter(|(name, _)| *name != "redis").collect()
 }
 
 /// Adds Redis under redis-benchmark, the load generator that its users know.
-fn and_redis_benchmark(
+fn with_redis_benchmark(
     mut contenders: Vec<Contender>,
-    test: Test,
+    test: RedisBenchmarkTest,
     servers: &Servers,
 ) -> Vec<Contender> {
     if let Some(at) = contenders.iter().position(|contender| contender.peer == "redis") {
@@ -137,7 +148,7 @@ fn and_redis_benchmark(
     contenders
 }
 
-fn redis_benchmark(load: &str, test: Test, servers: &Servers) -> Contender {
+fn redis_benchmark(load: &str, test: RedisBenchmarkTest, servers: &Servers) -> Contender {
     Contender::new(
         REDIS_BENCHMARK,
         load,
@@ -146,33 +157,35 @@ fn redis_benchmark(load: &str, test: Test, servers: &Servers) -> Contender {
 }
 
 fn batches(servers: &Servers) -> Vec<Contender> {
-    let of = |peer, load: &str, server, unit, items, answer| {
-        let runner =
-            Runner::Own(server, plan(Operation::Batch { items, answer }, Keys::Uniform(keys())));
+    let contender = |peer, load: &str, server, unit, items, response| {
+        let runner = Runner::BuiltIn(
+            server,
+            plan(Operation::Batch { items, response }, KeyDistribution::Uniform(keys())),
+        );
         Contender { peer, load: load.to_owned(), unit, runner }
     };
     let (ours, redis_server) = (servers.kvstore.server(), servers.redis.server());
     let mut all = vec![
-        of("kvstore", BATCH, ours, ITEMS, BATCH_ITEMS, BatchAnswer::Minimal),
-        of(REDIS_MSET, BATCH, redis_server, ITEMS, BATCH_ITEMS, BatchAnswer::Minimal),
-        redis_benchmark(BATCH, Test::Set, servers),
+        contender("kvstore", BATCH, ours, ITEMS, BATCH_ITEMS, BatchResponse::Minimal),
+        contender(REDIS_MSET, BATCH, redis_server, ITEMS, BATCH_ITEMS, BatchResponse::Minimal),
+        redis_benchmark(BATCH, RedisBenchmarkTest::Set, servers),
     ];
     if let Some(etcd) = &servers.etcd {
-        all.push(of(
+        all.push(contender(
             "etcd, txn of 128",
             BATCH,
             etcd.server(),
             ETCD_ITEMS,
             etcd::BATCH_ITEMS,
-            BatchAnswer::Minimal,
+            BatchResponse::Minimal,
         ));
     }
-    all.push(of("kvstore", BATCH_ENTRIES, ours, ITEMS, BATCH_ITEMS, BatchAnswer::Entries));
+    all.push(contender("kvstore", BATCH_ENTRIES, ours, ITEMS, BATCH_ITEMS, BatchResponse::Entries));
     all
 }
 
 /// Judges against Redis under the same generator: redis-benchmark has one thread, and fills its own core first.
-fn judge(group: &str, report: &mut Report) -> Result<()> {
+fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
     let ratios: &[(Target, &str, &str, usize)] = match group {
         "hot-get" => &[
             (targets::HOT_GET_BARE, HOT_GET, "bare route", 64),
@@ -193,19 +206,19 @@ fn judge(group: &str, report: &mut Report) -> Result<()> {
         let ratio =
             ratio.with_context(|| format!("{load} was not measured on both kvstore and {peer}"))?;
         let more_ratios = more_ratios(load, peer, *connections, report);
-        report.judge(*target, ratio.median(), format!("{ratio}{more_ratios}"));
+        report.evaluate(*target, ratio.median(), format!("{ratio}{more_ratios}"));
     }
     Ok(())
 }
 
 /// Additional ratios for the report.
 fn more_ratios(load: &str, peer: &str, connections: usize, report: &Report) -> String {
-    let against =
+    let ratio_to =
         |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
     match (load, peer) {
-        (BATCH, _) => against(REDIS_BENCHMARK)
+        (BATCH, _) => ratio_to(REDIS_BENCHMARK)
             .map_or(String::new(), |set| format!("; {set:.1} x against SETs one by one")),
-        (_, "redis") => against(REDIS_BENCHMARK)
+        (_, "redis") => ratio_to(REDIS_BENCHMARK)
             .map_or(String::new(), |redis| format!("; {redis:.2} x against redis-benchmark")),
         _ => String::new(),
     }

@@ -8,13 +8,16 @@ use kvstore_testkit::{Launch, Process};
 use serde::Deserialize;
 use tempfile::TempDir;
 
-use super::{bench::Bench, closed_loops::plan};
+use super::{bench::StandardBench, closed_loops::plan};
 use crate::{
-    http::Http,
-    load::{BatchAnswer, Dialect, Keys, Load, Operation, Pace, Plan, Server, Stop},
+    http::HttpClient,
+    load::{
+        BatchResponse, Dialect, KeyDistribution, Load, LoadTarget, Operation, Pace, RunDeadline,
+        WorkloadSpec,
+    },
     peers::etcd,
     report::Report,
-    rounds::{alternate, on_each},
+    rounds::{on_each, run_interleaved},
     targets::{self, Target},
     workload::{BASE, VALUE_BYTES, keys},
 };
@@ -25,7 +28,7 @@ const GET: &str = "linearizable GET at a follower of three";
 const NODES: usize = 3;
 const CONNECTIONS: usize = 64;
 const LOADING_CONNECTIONS: usize = 8;
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster whose data are removed when it is dropped.
 struct Cluster {
@@ -35,24 +38,24 @@ struct Cluster {
     _dir: TempDir,
 }
 
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()> {
-    let ours = Cluster::of_kvstore(bench).await?;
-    let theirs = Cluster::of_etcd(bench.work).await?;
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+    let ours = Cluster::start_kvstore(bench).await?;
+    let theirs = Cluster::start_etcd(bench.work_dir).await?;
     for cluster in [&ours, &theirs] {
         cluster.load().await?;
     }
     let leaders = [("kvstore", ours.leader()), ("etcd", theirs.leader())];
     let followers = [("kvstore", ours.follower()), ("etcd", theirs.follower())];
-    let put = on_each(PUT, plan(Operation::Put, Keys::Uniform(keys())), &leaders);
-    let get = on_each(GET, plan(Operation::Get, Keys::Uniform(keys())), &followers);
+    let put = on_each(PUT, plan(Operation::Put, KeyDistribution::Uniform(keys())), &leaders);
+    let get = on_each(GET, plan(Operation::Get, KeyDistribution::Uniform(keys())), &followers);
     for (target, load, mut contenders) in
         [(targets::CLUSTER_PUT, PUT, put), (targets::CLUSTER_GET, GET, get)]
     {
-        alternate(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
+        run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
         let ratio = report
             .ratio(load, ["kvstore", "etcd"], CONNECTIONS)
             .with_context(|| format!("{load} was not measured on both"))?;
-        report.judge(target, ratio.median(), ratio.to_string());
+        report.evaluate(target, ratio.median(), ratio.to_string());
     }
     for cluster in [ours, theirs] {
         for (mut process, _) in cluster.nodes {
@@ -63,8 +66,8 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
 }
 
 impl Cluster {
-    async fn of_kvstore(bench: &Bench<'_>) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(bench.work)?;
+    async fn start_kvstore(bench: &StandardBench<'_>) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(bench.work_dir)?;
         let launches =
             (1..=NODES).map(|node| Launch::new(bench.binary, dir.path(), &format!("node-{node}")));
         let mut launches = launches.collect::<Result<Vec<_>>>()?;
@@ -74,8 +77,8 @@ impl Cluster {
             launch.environment.insert("REPLICA_NODES", all.join(",").into());
             nodes.push((launch.start()?, launch.port()));
         }
-        let leader = until_led(&mut nodes, async |port| {
-            Ok(Http::connect(port)
+        let leader = wait_for_leader(&mut nodes, async |port| {
+            Ok(HttpClient::connect(port)
                 .await?
                 .get(&format!("{BASE}/health/leader/"))
                 .await?
@@ -85,11 +88,11 @@ impl Cluster {
         Ok(Self { leader: leader.await?, nodes, dialect: Dialect::Kvstore, _dir: dir })
     }
 
-    async fn of_etcd(work: &Path) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("etcds-").tempdir_in(work)?;
+    async fn start_etcd(work_dir: &Path) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("etcds-").tempdir_in(work_dir)?;
         let mut nodes = etcd::spawn(dir.path(), NODES)?;
-        let leader = until_led(&mut nodes, async |port| {
-            let status: EtcdStatus = Http::connect(port)
+        let leader = wait_for_leader(&mut nodes, async |port| {
+            let status: EtcdStatus = HttpClient::connect(port)
                 .await?
                 .post_json("/v3/maintenance/status", "{}".to_owned())
                 .await?;
@@ -98,31 +101,37 @@ impl Cluster {
         Ok(Self { leader: leader.await?, nodes, dialect: Dialect::Etcd, _dir: dir })
     }
 
-    fn at(&self, node: usize) -> Server {
+    fn target(&self, node: usize) -> LoadTarget {
         let (pid, port) =
             self.nodes.get(node % NODES).map_or((0, 0), |(process, port)| (process.pid(), *port));
-        Server { port, pid, dialect: self.dialect }
+        LoadTarget { port, pid, dialect: self.dialect }
     }
 
-    fn leader(&self) -> Server {
-        self.at(self.leader)
+    fn leader(&self) -> LoadTarget {
+        self.target(self.leader)
     }
 
-    fn follower(&self) -> Server {
-        self.at(self.leader + 1)
+    fn follower(&self) -> LoadTarget {
+        self.target(self.leader + 1)
     }
 
     /// Writes every key.
     async fn load(&self) -> Result<()> {
-        let operation = Operation::Batch { items: etcd::BATCH_ITEMS, answer: BatchAnswer::Minimal };
-        let plan = Plan { operation, keys: Keys::Scattered(keys()), value_bytes: VALUE_BYTES };
+        let operation =
+            Operation::Batch { items: etcd::BATCH_ITEMS, response: BatchResponse::Minimal };
+        let plan = WorkloadSpec {
+            operation,
+            keys: KeyDistribution::Scattered(keys()),
+            value_bytes: VALUE_BYTES,
+        };
         let load = Load {
             server: self.leader(),
             plan,
             connections: LOADING_CONNECTIONS,
             pace: Pace::Closed,
         };
-        let stop = Stop::after_requests(READY_MAX, keys().div_ceil(etcd::BATCH_ITEMS as u64));
+        let stop =
+            RunDeadline::after_requests(READY_TIMEOUT, keys().div_ceil(etcd::BATCH_ITEMS as u64));
         load.run(stop).await.context("loading a cluster").map(drop)
     }
 }
@@ -139,19 +148,19 @@ struct EtcdHeader {
 }
 
 /// Waits until one of the nodes leads, and says which.
-async fn until_led(
+async fn wait_for_leader(
     nodes: &mut [(Process, u16)],
-    leads: impl AsyncFn(u16) -> Result<bool>,
+    is_leader: impl AsyncFn(u16) -> Result<bool>,
 ) -> Result<usize> {
-    let deadline = tokio::time::Instant::now() + READY_MAX;
+    let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
     loop {
         for (number, (_, port)) in nodes.iter().enumerate() {
             // One that is not ready refuses, or answers something else.
-            if leads(*port).await.unwrap_or(false) {
+            if is_leader(*port).await.unwrap_or(false) {
                 return Ok(number);
             }
         }
-        ensure!(tokio::time::Instant::now() < deadline, "no node leads after {READY_MAX:?}");
+        ensure!(tokio::time::Instant::now() < deadline, "no node leads after {READY_TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -9,11 +9,14 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
 
-use super::{bench::Bench, closed_loops::plan, servers::loaded};
+use super::{bench::StandardBench, closed_loops::plan, servers::start_loaded};
 use crate::{
-    disk::Stalls,
+    disk::FsyncStats,
     kvstore::Kvstore,
-    load::{BatchAnswer, Keys, Load, Operation, Pace, Plan, Stop, loader::Loader},
+    load::{
+        BatchResponse, KeyDistribution, Load, Operation, Pace, RunDeadline, WorkloadSpec,
+        loader::Loader,
+    },
     progress::progress,
     report::{Report, median},
     targets,
@@ -31,11 +34,11 @@ const PEAK_TIME: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(10);
 const TIME_MIN: Duration = Duration::from_secs(10);
 const TIME_MAX: Duration = Duration::from_secs(120);
-const COUNT_LAG_MAX: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const METRICS_LAG_MAX: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The length of the disk probe before a round, and its maximum number of attempts.
-const DISK_TIME: Duration = Duration::from_secs(10);
-const DISK_TRIES: usize = 6;
+const DISK_PROBE_TIME: Duration = Duration::from_secs(10);
+const DISK_PROBE_ATTEMPTS: usize = 6;
 /// The pause between two syncs of the disk probe that runs during the load.
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -46,7 +49,7 @@ const STREAM_ITEMS: usize = 16;
 const STREAM_PER_SECOND: f64 = 128.0;
 
 /// One round: PUT until enough data was compacted.
-struct Round {
+struct CompactionRound {
     /// Half of the peak rate, measured just before.
     rate: f64,
     /// From the intended send times.
@@ -57,12 +60,12 @@ struct Round {
     compacted: f64,
     seconds: f64,
     /// The disk probes before the round, and the one during it.
-    before: Vec<Stalls>,
-    beside: Stalls,
+    before: Vec<FsyncStats>,
+    during: FsyncStats,
 }
 
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()> {
-    let mut server = loaded(bench.setup()).await?;
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+    let mut server = start_loaded(bench.setup()).await?;
     progress!(
         "loading {STREAM_KEYS} values of {STREAM_VALUE_BYTES} bytes, so that there is something to compact"
     );
@@ -75,7 +78,7 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
         limit: TIME_MAX,
     };
     preload.run().await?;
-    settled(&server, &[FLUSHING]).await?;
+    wait_until_idle(&server, &[FLUSHING]).await?;
 
     // The preload has evicted the small values from the caches.
     progress!("warming up");
@@ -88,79 +91,88 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
             // Keep the results of the rounds before.
             Err(error) => {
                 server.process.check_running()?;
-                report.miss(&format!("compaction, round {index}"), format!("{error:#}"));
+                report.record_skipped(&format!("compaction, round {index}"), format!("{error:#}"));
             }
         }
     }
-    judge(report, &rounds);
+    evaluate_rounds(report, &rounds);
     server.stop().await
 }
 
-async fn round(bench: &Bench<'_>, server: &mut Kvstore, index: usize) -> Result<Round> {
+async fn round(
+    bench: &StandardBench<'_>,
+    server: &mut Kvstore,
+    index: usize,
+) -> Result<CompactionRound> {
     progress!("the peak of PUT, round {index}");
-    settled(server, &[FLUSHING, COMPACTING]).await?;
+    wait_until_idle(server, &[FLUSHING, COMPACTING]).await?;
     // Measured before each round, since the peak changes when other tenants use the machine.
     let rate =
         small_puts(server, Pace::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
-    settled(server, &[FLUSHING, COMPACTING]).await?;
-    let before = calm(bench).await?;
+    wait_until_idle(server, &[FLUSHING, COMPACTING]).await?;
+    let before = wait_for_stable_disk(bench).await?;
     progress!("PUT at {rate:.0} a second while 1 GiB is compacted, round {index}");
-    let (stop, started) = (Stop::after(TIME_MAX), Instant::now());
+    let (stop, started) = (RunDeadline::after(TIME_MAX), Instant::now());
     let puts = small_puts(server, Pace::Open(rate));
     let stream = large_batches(server);
-    let (found, _, beside, compacted) = tokio::try_join!(
+    let (latencies, _, during, compacted) = tokio::try_join!(
         async { puts.run(stop.clone()).await.context("PUT") },
         async { stream.run(stop.clone()).await.context("the background stream") },
-        Stalls::probe(bench.work, PROBE_PAUSE, stop.clone()),
-        watch(server, &stop)
+        FsyncStats::probe(bench.work_dir, PROBE_PAUSE, stop.clone()),
+        stop_after_compaction(server, &stop)
     )?;
     server.process.check_running()?;
-    let ms = |latencies: &Histogram<u64>, share| latencies.value_at_quantile(share) as f64 / 1e3;
-    Ok(Round {
+    let ms =
+        |histogram: &Histogram<u64>, quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
+    Ok(CompactionRound {
         rate,
-        p99_ms: ms(&found.writes, 0.99),
-        p50_ms: ms(&found.from_sent, 0.5),
-        sent_p99_ms: ms(&found.from_sent, 0.99),
+        p99_ms: ms(&latencies.writes, 0.99),
+        p50_ms: ms(&latencies.service_time, 0.5),
+        sent_p99_ms: ms(&latencies.service_time, 0.99),
         compacted,
         seconds: started.elapsed().as_secs_f64(),
         before,
-        beside,
+        during,
     })
 }
 
 /// Waits until the idle disk does not stall. Other tenants may share it, and only the effect of compaction is to be measured. If it
 /// never calms down, the round runs anyway, and the report shows the results of the disk probes.
-async fn calm(bench: &Bench<'_>) -> Result<Vec<Stalls>> {
-    let (time, tries) =
-        if bench.is_quick() { (bench.schedule.time, 1) } else { (DISK_TIME, DISK_TRIES) };
-    let mut met = Vec::new();
+async fn wait_for_stable_disk(bench: &StandardBench<'_>) -> Result<Vec<FsyncStats>> {
+    let (time, tries) = if bench.is_quick() {
+        (bench.schedule.time, 1)
+    } else {
+        (DISK_PROBE_TIME, DISK_PROBE_ATTEMPTS)
+    };
+    let mut probes = Vec::new();
     for _ in 0..tries {
         progress!("probing the idle disk");
-        let stalls = Stalls::probe(bench.work, Duration::ZERO, Stop::after(time)).await?;
-        let is_calm = stalls.is_calm();
-        met.push(stalls);
-        if is_calm {
+        let stalls =
+            FsyncStats::probe(bench.work_dir, Duration::ZERO, RunDeadline::after(time)).await?;
+        let is_stable = stalls.is_stable();
+        probes.push(stalls);
+        if is_stable {
             break;
         }
     }
-    Ok(met)
+    Ok(probes)
 }
 
 /// The result is the median of the rounds. The disk probes in the details show in which rounds the disk itself stalled.
-fn judge(report: &mut Report, rounds: &[Round]) {
-    let each: Vec<String> = rounds.iter().map(Round::to_string).collect();
+fn evaluate_rounds(report: &mut Report, rounds: &[CompactionRound]) {
+    let each: Vec<String> = rounds.iter().map(CompactionRound::to_string).collect();
     let detail = each.join("; ");
     if rounds.is_empty() {
         report.not_run(targets::COMPACTION, "no round was completed");
     } else if rounds.iter().any(|round| round.compacted < GIB) {
         report.not_run(targets::COMPACTION, format!("less than 1 GiB was compacted: {detail}"));
     } else {
-        let ratios: Vec<f64> = rounds.iter().map(Round::ratio).collect();
-        report.judge(targets::COMPACTION, median(&ratios), detail);
+        let ratios: Vec<f64> = rounds.iter().map(CompactionRound::ratio).collect();
+        report.evaluate(targets::COMPACTION, median(&ratios), detail);
     }
 }
 
-impl Round {
+impl CompactionRound {
     /// p99 from the intended send times over the median service time, from the actual send times. With a median from the intended
     /// times, an overloaded server with a growing queue would have a large median, and so a good ratio.
     fn ratio(&self) -> f64 {
@@ -168,9 +180,9 @@ impl Round {
     }
 }
 
-impl fmt::Display for Round {
+impl fmt::Display for CompactionRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { rate, p99_ms, p50_ms, sent_p99_ms, compacted, seconds, before, beside } = self;
+        let Self { rate, p99_ms, p50_ms, sent_p99_ms, compacted, seconds, before, during } = self;
         let (ratio, compacted) = (self.ratio(), compacted / GIB);
         write!(
             f,
@@ -183,17 +195,17 @@ impl fmt::Display for Round {
         for stalls in before {
             write!(f, "{stalls}; ")?;
         }
-        write!(f, "during: {beside}")
+        write!(f, "during: {during}")
     }
 }
 
 /// Waits until none of this background work is running. Otherwise the round would include write stalls that are due to the preload,
 /// and not to the compaction that it measures.
-async fn settled(server: &Kvstore, running: &[&str]) -> Result<()> {
+async fn wait_until_idle(server: &Kvstore, running: &[&str]) -> Result<()> {
     let started = Instant::now();
     loop {
         // The server updates its metrics periodically.
-        tokio::time::sleep(COUNT_LAG_MAX).await;
+        tokio::time::sleep(METRICS_LAG_MAX).await;
         let mut busy = 0.0;
         for name in running {
             busy += server
@@ -213,19 +225,19 @@ async fn settled(server: &Kvstore, running: &[&str]) -> Result<()> {
 }
 
 /// Ends the loads once enough data was compacted, and returns the compacted bytes.
-async fn watch(server: &Kvstore, stop: &Stop) -> Result<f64> {
-    let volume = watch_to_the_end(server).await;
-    stop.now();
+async fn stop_after_compaction(server: &Kvstore, stop: &RunDeadline) -> Result<f64> {
+    let volume = wait_for_compacted_bytes(server).await;
+    stop.stop_now();
     volume
 }
 
-async fn watch_to_the_end(server: &Kvstore) -> Result<f64> {
+async fn wait_for_compacted_bytes(server: &Kvstore) -> Result<f64> {
     let started = Instant::now();
     // The server updates its metrics periodically, so the first value that counts is one read after an update.
-    tokio::time::sleep(COUNT_LAG_MAX).await;
+    tokio::time::sleep(METRICS_LAG_MAX).await;
     let before = compacted(server).await?;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let volume = compacted(server).await? - before;
         if (volume >= GIB && started.elapsed() >= TIME_MIN) || started.elapsed() >= TIME_MAX {
             return Ok(volume);
@@ -238,13 +250,16 @@ async fn compacted(server: &Kvstore) -> Result<f64> {
 }
 
 fn small_puts(server: &Kvstore, pace: Pace) -> Load {
-    let plan = plan(Operation::Put, Keys::Uniform(keys()));
+    let plan = plan(Operation::Put, KeyDistribution::Uniform(keys()));
     Load { server: server.server(), plan, connections: CONNECTIONS, pace }
 }
 
 fn large_batches(server: &Kvstore) -> Load {
-    let operation = Operation::Batch { items: STREAM_ITEMS, answer: BatchAnswer::Entries };
-    let plan =
-        Plan { operation, keys: Keys::Scattered(STREAM_KEYS), value_bytes: STREAM_VALUE_BYTES };
+    let operation = Operation::Batch { items: STREAM_ITEMS, response: BatchResponse::Entries };
+    let plan = WorkloadSpec {
+        operation,
+        keys: KeyDistribution::Scattered(STREAM_KEYS),
+        value_bytes: STREAM_VALUE_BYTES,
+    };
     Load { server: server.server(), plan, connections: 2, pace: Pace::Open(STREAM_PER_SECOND) }
 }

@@ -4,12 +4,12 @@
 use anyhow::{Context, Result};
 
 use super::{
-    bench::Bench,
+    bench::StandardBench,
     closed_loops::{MIX_HALF, mix, plan},
     servers::Servers,
 };
 use crate::{
-    load::{Keys, Latencies, Load, Operation, Pace, Plan, Sample, Server},
+    load::{KeyDistribution, Latencies, Load, LoadTarget, Operation, Pace, Sample, WorkloadSpec},
     progress::progress,
     report::{Latency, Report},
     workload::keys,
@@ -22,37 +22,41 @@ const QUICK_PERCENT_OF_PEAK: &[u32] = &[50];
 const TIME_FACTOR: u32 = 2;
 
 pub(super) async fn measure(
-    bench: &Bench<'_>,
+    bench: &StandardBench<'_>,
     servers: &mut Servers,
     report: &mut Report,
 ) -> Result<()> {
     let loads = [
-        ("GET, random keys", plan(Operation::Get, Keys::Uniform(keys())), servers.readers()),
+        (
+            "GET, random keys",
+            plan(Operation::Get, KeyDistribution::Uniform(keys())),
+            servers.readers(),
+        ),
         (
             "durable PUT, random keys",
-            plan(Operation::Put, Keys::Uniform(keys())),
+            plan(Operation::Put, KeyDistribution::Uniform(keys())),
             servers.writers(),
         ),
         (MIX_HALF.0, mix(MIX_HALF.1), servers.writers()),
     ];
-    for (name, plan, taking_part) in loads {
+    for (name, plan, participants) in loads {
         let mut peaks = Vec::new();
-        for (peer, server) in taking_part {
+        for (peer, server) in participants {
             progress!("{name} on {peer}: the peak");
             let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Closed };
-            let found = load
+            let latencies = load
                 .run_for(bench.schedule.time)
                 .await
                 .with_context(|| format!("{name} on {peer}"))?;
-            peaks.push((peer, server, found.sample()?.per_second));
+            peaks.push((peer, server, latencies.sample()?.per_second));
         }
-        let shares = if bench.is_quick() { QUICK_PERCENT_OF_PEAK } else { PERCENT_OF_PEAK };
-        for percent in shares {
+        let percentages = if bench.is_quick() { QUICK_PERCENT_OF_PEAK } else { PERCENT_OF_PEAK };
+        for percent in percentages {
             for (peer, server, peak) in &peaks {
                 let per_second = peak * f64::from(*percent) / 100.0;
                 progress!("{name} on {peer} at {per_second:.0} a second");
-                let found = run(bench, *server, plan, per_second).await;
-                let found = found
+                let latencies = run(bench, *server, plan, per_second).await;
+                let latencies = latencies
                     .with_context(|| format!("{name} on {peer} at {per_second:.0} a second"))?;
                 let row = |load: String, sample| Latency {
                     load,
@@ -63,7 +67,7 @@ pub(super) async fn measure(
                     sample,
                 };
                 report.latencies.extend(
-                    rows(name, &found)?.into_iter().map(|(load, sample)| row(load, sample)),
+                    rows(name, &latencies)?.into_iter().map(|(load, sample)| row(load, sample)),
                 );
             }
         }
@@ -71,7 +75,12 @@ pub(super) async fn measure(
     servers.check().await
 }
 
-async fn run(bench: &Bench<'_>, server: Server, plan: Plan, per_second: f64) -> Result<Latencies> {
+async fn run(
+    bench: &StandardBench<'_>,
+    server: LoadTarget,
+    plan: WorkloadSpec,
+    per_second: f64,
+) -> Result<Latencies> {
     let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Open(per_second) };
     let time =
         if bench.is_quick() { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
@@ -79,13 +88,13 @@ async fn run(bench: &Bench<'_>, server: Server, plan: Plan, per_second: f64) -> 
 }
 
 /// Reports reads and writes of a mixed workload separately, since their latencies differ.
-fn rows(name: &str, found: &Latencies) -> Result<Vec<(String, Sample)>> {
-    if found.reads.is_empty() || found.writes.is_empty() {
-        return Ok(vec![(name.to_owned(), found.sample()?)]);
+fn rows(name: &str, latencies: &Latencies) -> Result<Vec<(String, Sample)>> {
+    if latencies.reads.is_empty() || latencies.writes.is_empty() {
+        return Ok(vec![(name.to_owned(), latencies.sample()?)]);
     }
-    let part = |of| Sample::of(of, found.seconds, found.usage);
+    let part = |histogram| Sample::from_latencies(histogram, latencies.seconds, latencies.usage);
     Ok(vec![
-        (format!("GET of {name}"), part(&found.reads)),
-        (format!("PUT of {name}"), part(&found.writes)),
+        (format!("GET of {name}"), part(&latencies.reads)),
+        (format!("PUT of {name}"), part(&latencies.writes)),
     ])
 }

@@ -15,12 +15,12 @@ mod transfers;
 
 use anyhow::Result;
 
-use self::{bench::Bench, servers::Servers};
+use self::{bench::StandardBench, servers::Servers};
 use crate::{
     kvstore,
     machine::Machine,
     progress::progress,
-    report::{Purpose, Report},
+    report::{Report, RunPurpose},
     settings::{Defaults, Settings},
     targets::{self, Target},
     workload,
@@ -41,7 +41,7 @@ const GROUPS: &[(&str, &[Target])] = &[
     ("latency", &[]),
     ("compaction", &[targets::COMPACTION]),
     ("reopen", &[targets::REOPEN]),
-    ("changes", &[targets::LISTENER, targets::LISTENERS]),
+    ("changes", &[targets::WATCH_LATENCY, targets::MANY_WATCHERS]),
     ("transfers", transfers::TARGETS),
     ("postgres", postgres::TARGETS),
     ("cluster", cluster::TARGETS),
@@ -52,29 +52,29 @@ pub(crate) async fn run(settings: &Settings) -> Result<Report> {
     let names: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
     settings.check_only(&names)?;
     let binary = kvstore::binary(settings.server.as_deref())?;
-    let work = settings.work_dir()?;
+    let work_dir = settings.work_dir()?;
     let purpose = settings.purpose();
-    if purpose == Purpose::Try {
+    if purpose == RunPurpose::Try {
         workload::use_few_keys();
     }
-    let bench = Bench {
+    let bench = StandardBench {
         binary: &binary,
-        work: work.path(),
+        work_dir: work_dir.path(),
         schedule: settings.schedule(DEFAULTS),
         purpose,
     };
-    let described = [settings.described(DEFAULTS), servers::versions(&binary).await].concat();
-    let mut report = Report::new("bench", Machine::here(), purpose, described);
+    let parameters = [settings.describe(DEFAULTS), servers::versions(&binary).await].concat();
+    let mut report = Report::new("bench", Machine::detect(), purpose, parameters);
     let mut servers = None;
 
-    for (name, decided) in GROUPS.iter().filter(|(name, _)| settings.wants(name)) {
+    for (name, group_targets) in GROUPS.iter().filter(|(name, _)| settings.is_selected(name)) {
         progress!("{name}");
         if let Err(error) = run_group(name, &bench, &mut servers, &mut report).await {
-            for target in *decided {
+            for target in *group_targets {
                 report.not_run(*target, format!("{error:#}"));
             }
-            if decided.is_empty() {
-                report.miss(name, format!("{error:#}"));
+            if group_targets.is_empty() {
+                report.record_skipped(name, format!("{error:#}"));
             }
         }
     }
@@ -86,8 +86,8 @@ pub(crate) async fn run(settings: &Settings) -> Result<Report> {
 
 async fn run_group(
     name: &str,
-    bench: &Bench<'_>,
-    kept: &mut Option<Servers>,
+    bench: &StandardBench<'_>,
+    reusable: &mut Option<Servers>,
     report: &mut Report,
 ) -> Result<()> {
     match name {
@@ -99,7 +99,7 @@ async fn run_group(
         "postgres" => postgres::measure(bench, report).await,
         "cluster" => cluster::measure(bench, report).await,
         _ => {
-            let mut servers = match kept.take() {
+            let mut servers = match reusable.take() {
                 Some(servers) => servers,
                 None => Servers::start(bench, report).await?,
             };
@@ -110,7 +110,7 @@ async fn run_group(
             }
             // Each group starts with new servers, so that its writes don't slow down the next group. A smoke test reuses them to save time.
             if bench.is_quick() {
-                *kept = Some(servers);
+                *reusable = Some(servers);
                 return Ok(());
             }
             servers.stop().await

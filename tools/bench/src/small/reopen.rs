@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
 
-use super::bench::Bench;
+use super::bench::StandardBench;
 use crate::{
     kvstore::Kvstore,
     progress::progress,
@@ -16,28 +16,28 @@ use crate::{
 };
 
 const WAL_BYTES: u64 = 64 << 20;
-const FILL_MAX: Duration = Duration::from_secs(60);
-const WRITTEN: &str = "kvstore_engine_wal_bytes_total";
+const FILL_TIMEOUT: Duration = Duration::from_secs(60);
+const WAL_BYTES_METRIC: &str = "kvstore_engine_wal_bytes_total";
 
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
     let mut server = Kvstore::start(bench.setup()).await?;
-    let (mut slowest, mut least, mut batches) = (Duration::ZERO, u64::MAX, 0);
+    let (mut slowest, mut min_log_bytes, mut batches) = (Duration::ZERO, u64::MAX, 0);
     for _ in 0..bench.schedule.rounds {
         // A start leaves nothing to replay, so this is what the next one will read.
         let bytes = fill_log(&server, &mut batches).await?;
         server.process.kill().await?;
         // The last acknowledged batch must be there: a recovery that loses data does not count.
-        let took = server.start_again(last_key(batches)).await?;
+        let recovery_time = server.restart(last_key(batches)).await?;
         server.check_entry(last_key(batches), VALUE_BYTES).await?;
-        progress!("{took:?} with {} MiB of log", bytes >> 20);
-        (slowest, least) = (slowest.max(took), least.min(bytes));
+        progress!("{recovery_time:?} with {} MiB of log", bytes >> 20);
+        (slowest, min_log_bytes) = (slowest.max(recovery_time), min_log_bytes.min(bytes));
     }
     let detail = format!(
         "slowest of {}, from exec to the first read of the last acknowledged key; at least {} MiB of log",
         bench.schedule.rounds,
-        least >> 20
+        min_log_bytes >> 20
     );
-    report.judge(targets::REOPEN, slowest.as_secs_f64(), detail);
+    report.evaluate(targets::REOPEN, slowest.as_secs_f64(), detail);
     server.stop().await
 }
 
@@ -46,13 +46,15 @@ async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
     let (mut http, started, mut sent) = (server.connect().await?, Instant::now(), 0);
     loop {
         ensure!(
-            started.elapsed() < FILL_MAX,
-            "the log does not have {WAL_BYTES} bytes after {FILL_MAX:?} of writing"
+            started.elapsed() < FILL_TIMEOUT,
+            "the log does not have {WAL_BYTES} bytes after {FILL_TIMEOUT:?} of writing"
         );
         if sent >= WAL_BYTES {
-            let written =
-                server.metric(WRITTEN).await?.with_context(|| format!("there is no {WRITTEN}"))?
-                    as u64;
+            let written = server
+                .metric(WAL_BYTES_METRIC)
+                .await?
+                .with_context(|| format!("there is no {WAL_BYTES_METRIC}"))?
+                as u64;
             if written >= WAL_BYTES {
                 return Ok(written);
             }
@@ -64,8 +66,8 @@ async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
         sent += body.len() as u64;
         let request =
             http.request(Method::POST, &format!("{BASE}/kv/batch/"), Bytes::from(body))?;
-        let answer = http.send(request).await?;
-        ensure!(answer.status.is_success(), "a batch answered {answer:?}");
+        let response = http.send(request).await?;
+        ensure!(response.status.is_success(), "a batch answered {response:?}");
         *batches += 1;
     }
 }

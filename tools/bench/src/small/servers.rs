@@ -4,17 +4,17 @@ use std::{path::Path, time::Duration};
 
 use anyhow::Result;
 
-use super::bench::Bench;
+use super::bench::StandardBench;
 use crate::{
     kvstore::{Kvstore, Setup},
-    load::{Server, loader::Loader},
-    machine::version_of,
+    load::{LoadTarget, loader::Loader},
+    machine::program_version,
     peers::{bare_route::BareRoute, etcd::Etcd, redis::Redis},
     report::Report,
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, keys},
 };
 
-const LOADING_MAX: Duration = Duration::from_secs(120);
+const LOADING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// kvstore and the servers that it is compared with.
 pub(super) struct Servers {
@@ -26,7 +26,7 @@ pub(super) struct Servers {
 }
 
 /// Starts a kvstore server with this configuration, and loads the keys.
-pub(super) async fn loaded(setup: Setup<'_>) -> Result<Kvstore> {
+pub(super) async fn start_loaded(setup: Setup<'_>) -> Result<Kvstore> {
     let server = Kvstore::start(setup).await?;
     let loader = Loader {
         port: server.port,
@@ -34,7 +34,7 @@ pub(super) async fn loaded(setup: Setup<'_>) -> Result<Kvstore> {
         value_bytes: VALUE_BYTES,
         batch: 1_000,
         connections: 2,
-        limit: LOADING_MAX,
+        limit: LOADING_TIMEOUT,
     };
     loader.run().await?;
     Ok(server)
@@ -46,22 +46,22 @@ pub(super) async fn versions(kvstore: &Path) -> Vec<(&'static str, String)> {
     for (name, program) in
         [("kvstore", kvstore), ("redis", Path::new("redis-server")), ("etcd", Path::new("etcd"))]
     {
-        all.push((name, version_of(program).await.unwrap_or_else(|| "not found".to_owned())));
+        all.push((name, program_version(program).await.unwrap_or_else(|| "not found".to_owned())));
     }
     all
 }
 
 impl Servers {
-    pub(super) async fn start(bench: &Bench<'_>, report: &mut Report) -> Result<Self> {
-        let kvstore = loaded(bench.setup()).await?;
+    pub(super) async fn start(bench: &StandardBench<'_>, report: &mut Report) -> Result<Self> {
+        let kvstore = start_loaded(bench.setup()).await?;
         kvstore.check_operations(keys(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
         let entry = kvstore.check_entry(HOT_KEY, VALUE_BYTES).await?;
-        let bare = BareRoute::start(bench.work, &entry).await?;
-        let redis = Redis::start(bench.work).await?;
-        let etcd = match Etcd::start(bench.work).await {
+        let bare = BareRoute::start(bench.work_dir, &entry).await?;
+        let redis = Redis::start(bench.work_dir).await?;
+        let etcd = match Etcd::start(bench.work_dir).await {
             Ok(etcd) => Some(etcd),
             Err(error) => {
-                report.miss("etcd", format!("{error:#}"));
+                report.record_skipped("etcd", format!("{error:#}"));
                 None
             }
         };
@@ -69,14 +69,14 @@ impl Servers {
     }
 
     /// The servers that support GET.
-    pub(super) fn readers(&self) -> Vec<(&'static str, Server)> {
+    pub(super) fn readers(&self) -> Vec<(&'static str, LoadTarget)> {
         let mut all = self.writers();
         all.insert(1, ("bare route", self.bare.server()));
         all
     }
 
     /// The servers with durable writes.
-    pub(super) fn writers(&self) -> Vec<(&'static str, Server)> {
+    pub(super) fn writers(&self) -> Vec<(&'static str, LoadTarget)> {
         let etcd = self.etcd.as_ref().map(|etcd| ("etcd", etcd.server()));
         [("kvstore", self.kvstore.server()), ("redis", self.redis.server())]
             .into_iter()

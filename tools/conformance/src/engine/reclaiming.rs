@@ -4,156 +4,189 @@ use kvstore_embedded::{ExpiredEntry, Proposal, ReadTier};
 use kvstore_storage::EngineError;
 use kvstore_types::{Kind, Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
-use super::bed::{EngineBed, START, engine_cases, proposal};
+use super::harness::{EngineHarness, START, engine_cases, proposal};
 use crate::{
-    Stop,
+    CaseError,
     check::{ensure, ensure_eq},
-    test_store::{applied, delete, if_absent, if_present, pattern, put, put_ttl, refused},
+    test_store::{
+        applied, delete, failed_conditions, if_absent, if_present, pattern, put, put_ttl,
+    },
 };
 
 engine_cases! {
     expired_entries_are_due_oldest_first: ["C17", "C18"],
-    several_entries_are_shown_as_the_last_write_found_them: ["C5", "C9", "C17"],
-    reclaiming_removes_the_named_entries_alone: ["C18", "E1"],
+    multi_key_reads_apply_expiry_as_of_the_last_write: ["C5", "C9", "C17"],
+    reclaiming_removes_only_the_given_expired_entries: ["C18", "E1"],
     reclaiming_uses_no_revision: ["C13", "C18"],
-    a_reclaimed_key_starts_a_new_life: ["C12", "C13", "C18"],
-    headers_from_before_a_reclaiming_are_not_trusted: ["C18", "E1"],
-    records_that_count_are_not_reclaimed: ["C18", "C21"],
-    what_is_due_survives_a_reopening: ["C17", "C18", "E1"],
+    reclaimed_key_restarts_at_version_one: ["C12", "C13", "C18"],
+    headers_prefetched_before_reclaiming_are_ignored: ["C18", "E1"],
+    unexpired_idempotency_records_are_not_reclaimed: ["C18", "C21"],
+    due_entries_survive_reopening: ["C17", "C18", "E1"],
 }
 
-fn later(seconds: u64) -> Timestamp {
+fn after_start(seconds: u64) -> Timestamp {
     START.plus_seconds(seconds)
 }
 
-fn due_keys(bed: &EngineBed, now: Timestamp, limit: usize) -> Result<Vec<String>, Stop> {
-    Ok(bed
+fn due_keys(
+    harness: &EngineHarness,
+    now: Timestamp,
+    limit: usize,
+) -> Result<Vec<String>, CaseError> {
+    Ok(harness
         .engine
-        .due(None, now, limit)?
+        .expired_entries(None, now, limit)?
         .into_iter()
         .map(|due| due.key.as_str().to_owned())
         .collect())
 }
 
-fn expired_entries_are_due_oldest_first(bed: EngineBed) -> Result<(), Stop> {
+fn expired_entries_are_due_oldest_first(harness: EngineHarness) -> Result<(), CaseError> {
     for (key, ttl) in [("c", 30), ("a", 20), ("d", 10), ("b", 40)] {
-        bed.apply(vec![put_ttl(key, "x", ttl)])?;
+        harness.apply(vec![put_ttl(key, "x", ttl)])?;
     }
-    bed.put("lasting", "x")?;
+    harness.put("lasting", "x")?;
     // These had an expiry that no longer counts.
-    bed.apply(vec![
+    harness.apply(vec![
         put_ttl("cleared", "x", 5),
         put_ttl("deleted", "x", 5),
         put_ttl("moved", "x", 5),
     ])?;
-    bed.apply(vec![put("cleared", "y"), delete("deleted"), put_ttl("moved", "y", 1_000)])?;
-    ensure_eq!(due_keys(&bed, START, 10)?, Vec::<String>::new(), "due at the start");
+    harness.apply(vec![put("cleared", "y"), delete("deleted"), put_ttl("moved", "y", 1_000)])?;
+    ensure_eq!(due_keys(&harness, START, 10)?, Vec::<String>::new(), "due at the start");
     ensure_eq!(
-        due_keys(&bed, later(31), 10)?,
+        due_keys(&harness, after_start(31), 10)?,
         ["d", "a", "c"].map(str::to_owned).to_vec(),
         "due after 31 s"
     );
     ensure_eq!(
-        due_keys(&bed, later(100), 2)?,
+        due_keys(&harness, after_start(100), 2)?,
         ["d", "a"].map(str::to_owned).to_vec(),
         "the two oldest after 100 s"
     );
-    let due = bed.engine.due(None, later(100), 1)?;
-    let next: Vec<_> = bed
+    let due = harness.engine.expired_entries(None, after_start(100), 1)?;
+    let next: Vec<_> = harness
         .engine
-        .due(due.first(), later(100), 2)?
+        .expired_entries(due.first(), after_start(100), 2)?
         .into_iter()
         .map(|due| due.key.as_str().to_owned())
         .collect();
     ensure_eq!(next, ["a", "c"].map(str::to_owned).to_vec(), "the two after the oldest");
-    ensure_eq!(due.first().map(|due| due.revision), Some(bed.revision("d")?), "the revision named");
-    let expiry = bed.get("d")?.and_then(|entry| entry.header.expires_at).unwrap_or_default();
-    ensure_eq!(due_keys(&bed, expiry, 10)?, vec!["d".to_owned()], "due at the moment of expiry");
     ensure_eq!(
-        due_keys(&bed, Timestamp::from_micros(expiry.as_micros() - 1), 10)?,
+        due.first().map(|due| due.revision),
+        Some(harness.revision("d")?),
+        "the revision named"
+    );
+    let expiry = harness.get("d")?.and_then(|entry| entry.header.expires_at).unwrap_or_default();
+    ensure_eq!(
+        due_keys(&harness, expiry, 10)?,
+        vec!["d".to_owned()],
+        "due at the moment of expiry"
+    );
+    ensure_eq!(
+        due_keys(&harness, Timestamp::from_micros(expiry.as_micros() - 1), 10)?,
         Vec::<String>::new(),
         "due just before it"
     );
     Ok(())
 }
 
-fn several_entries_are_shown_as_the_last_write_found_them(bed: EngineBed) -> Result<(), Stop> {
-    bed.apply(vec![put_ttl("lease", "x", 10)])?;
+fn multi_key_reads_apply_expiry_as_of_the_last_write(
+    harness: EngineHarness,
+) -> Result<(), CaseError> {
+    harness.apply(vec![put_ttl("lease", "x", 10)])?;
     let successor = proposal(vec![if_absent(delete("lease")), put("successor", "x")], None)?;
-    applied(bed.engine.apply(&[successor], later(11))?.remove(0)?)?;
+    applied(harness.engine.apply(&[successor], after_start(11))?.remove(0)?)?;
     // A reader that took its time before that write, and its snapshot after.
-    let page: Vec<_> = bed.contents()?.iter().map(|entry| entry.key.as_str().to_owned()).collect();
+    let page: Vec<_> =
+        harness.contents()?.iter().map(|entry| entry.key.as_str().to_owned()).collect();
     ensure_eq!(page, vec!["successor".to_owned()], "what a page shows");
     let keys = [kvstore_types::Key::new("lease")?, kvstore_types::Key::new("successor")?];
     let many: Vec<_> =
-        bed.engine.get_many(&keys, START)?.value.iter().map(Option::is_some).collect();
+        harness.engine.get_many(&keys, START)?.value.iter().map(Option::is_some).collect();
     ensure_eq!(many, vec![false, true], "what a read of both shows");
     Ok(())
 }
 
-fn reclaim(bed: &EngineBed, due: &[ExpiredEntry], now: Timestamp) -> Result<usize, Stop> {
-    Ok(bed.engine.reclaim(due, now, now)?.entries)
+fn reclaim(
+    harness: &EngineHarness,
+    due: &[ExpiredEntry],
+    now: Timestamp,
+) -> Result<usize, CaseError> {
+    Ok(harness.engine.reclaim(due, now, now)?.entries)
 }
 
-fn reclaiming_removes_the_named_entries_alone(bed: EngineBed) -> Result<(), Stop> {
-    bed.apply(vec![
+fn reclaiming_removes_only_the_given_expired_entries(
+    harness: EngineHarness,
+) -> Result<(), CaseError> {
+    harness.apply(vec![
         put_ttl("small", "x", 10),
         put_ttl("large", pattern(50_000), 10),
         put_ttl("again", pattern(5000), 10),
     ])?;
-    bed.apply(vec![put_ttl("left", "x", 10), put_ttl("live", "x", 1_000)])?;
-    let mut due: Vec<_> = bed
+    harness.apply(vec![put_ttl("left", "x", 10), put_ttl("live", "x", 1_000)])?;
+    let mut due: Vec<_> = harness
         .engine
-        .due(None, later(11), 10)?
+        .expired_entries(None, after_start(11), 10)?
         .into_iter()
         .filter(|due| due.key.as_str() != "left")
         .collect();
     ensure_eq!(due.len(), 3, "due, less the one that stays");
     // One lives again since it was found due; one is named though it is not due; one never was.
-    let again =
-        bed.engine.apply(&[proposal(vec![put("again", "y")], None)?], later(11))?.remove(0)?;
+    let again = harness
+        .engine
+        .apply(&[proposal(vec![put("again", "y")], None)?], after_start(11))?
+        .remove(0)?;
     applied(again)?;
-    due.push(ExpiredEntry { revision: bed.revision("live")?, ..due[0].clone() });
+    due.push(ExpiredEntry { revision: harness.revision("live")?, ..due[0].clone() });
     due.push(ExpiredEntry { key: kvstore_types::Key::new("never")?, ..due[0].clone() });
-    let live = bed
+    let live = harness
         .get("live")?
         .map(|entry| entry.header)
-        .ok_or_else(|| Stop::Failed("live is gone".into()))?;
+        .ok_or_else(|| CaseError::Failed("live is gone".into()))?;
     let expires_at = live.expires_at.unwrap_or_default();
     due.push(ExpiredEntry {
         key: kvstore_types::Key::new("live")?,
         revision: live.revision,
         expires_at,
     });
-    ensure_eq!(reclaim(&bed, &due, later(11))?, 2, "entries that went");
+    ensure_eq!(reclaim(&harness, &due, after_start(11))?, 2, "entries that went");
     // Before store time reached their expiry, readers still saw them; looking there shows what is stored.
     for (key, is_stored) in
         [("again", true), ("large", false), ("left", true), ("live", true), ("small", false)]
     {
-        ensure_eq!(bed.get_at(key, START)?.is_some(), is_stored, "whether {key} is stored");
+        ensure_eq!(harness.get_at(key, START)?.is_some(), is_stored, "whether {key} is stored");
     }
-    ensure_eq!(bed.value("again")?.as_deref(), Some(&b"y"[..]), "the entry that lives again");
-    ensure_eq!(reclaim(&bed, &due, later(11))?, 0, "entries that went at a repeat");
-    ensure_eq!(due_keys(&bed, later(11), 10)?, vec!["left".to_owned()], "what is still due");
+    ensure_eq!(harness.value("again")?.as_deref(), Some(&b"y"[..]), "the entry that lives again");
+    ensure_eq!(reclaim(&harness, &due, after_start(11))?, 0, "entries that went at a repeat");
+    ensure_eq!(
+        due_keys(&harness, after_start(11), 10)?,
+        vec!["left".to_owned()],
+        "what is still due"
+    );
     Ok(())
 }
 
-fn reclaiming_uses_no_revision(bed: EngineBed) -> Result<(), Stop> {
-    bed.apply(vec![put_ttl("a", "x", 10)])?;
-    let before = bed.engine.position();
+fn reclaiming_uses_no_revision(harness: EngineHarness) -> Result<(), CaseError> {
+    harness.apply(vec![put_ttl("a", "x", 10)])?;
+    let before = harness.engine.position();
     ensure_eq!(
-        reclaim(&bed, &bed.engine.due(None, later(20), 10)?, later(20))?,
+        reclaim(
+            &harness,
+            &harness.engine.expired_entries(None, after_start(20), 10)?,
+            after_start(20)
+        )?,
         1,
         "entries that went"
     );
-    let after = bed.engine.position();
+    let after = harness.engine.position();
     ensure_eq!(after.revision, before.revision, "the revision after reclaiming");
     ensure!(
-        after.stamp >= later(20),
+        after.stamp >= after_start(20),
         "the stamp after reclaiming, {:?}, is not before its proposal",
         after.stamp
     );
-    let done = bed.apply(vec![put("b", "x")])?;
+    let done = harness.apply(vec![put("b", "x")])?;
     ensure!(
         done.stamp > after.stamp && done.revision > before.revision,
         "a write after it goes on: {done:?}"
@@ -161,16 +194,16 @@ fn reclaiming_uses_no_revision(bed: EngineBed) -> Result<(), Stop> {
     Ok(())
 }
 
-fn a_reclaimed_key_starts_a_new_life(bed: EngineBed) -> Result<(), Stop> {
-    let mut last = bed.apply(vec![put_ttl("a", pattern(5000), 10)])?;
+fn reclaimed_key_restarts_at_version_one(harness: EngineHarness) -> Result<(), CaseError> {
+    let mut last = harness.apply(vec![put_ttl("a", pattern(5000), 10)])?;
     for round in 1..4 {
         let now = last.stamp.plus_seconds(10);
         ensure_eq!(
-            reclaim(&bed, &bed.engine.due(None, now, 10)?, now)?,
+            reclaim(&harness, &harness.engine.expired_entries(None, now, 10)?, now)?,
             1,
             "entries that went in round {round}"
         );
-        let done = bed.apply(vec![put_ttl("a", pattern(5000), 10)])?;
+        let done = harness.apply(vec![put_ttl("a", pattern(5000), 10)])?;
         ensure_eq!(
             (done.items[0].kind, done.items[0].header.map(|header| header.version)),
             (Kind::Created, Some(1)),
@@ -185,64 +218,75 @@ fn a_reclaimed_key_starts_a_new_life(bed: EngineBed) -> Result<(), Stop> {
     Ok(())
 }
 
-fn headers_from_before_a_reclaiming_are_not_trusted(bed: EngineBed) -> Result<(), Stop> {
-    bed.apply(vec![put_ttl("a", pattern(5000), 10), put("b", "x")])?;
+fn headers_prefetched_before_reclaiming_are_ignored(
+    harness: EngineHarness,
+) -> Result<(), CaseError> {
+    harness.apply(vec![put_ttl("a", pattern(5000), 10), put("b", "x")])?;
     let Proposal { batch, .. } = proposal(vec![put("a", "new"), if_present(put("b", "y"))], None)?;
-    let prefetched = match bed.engine.prefetch(&batch, ReadTier::Memory) {
-        Err(EngineError::WouldBlock) => bed.engine.prefetch(&batch, ReadTier::Disk)?,
-        near => near?,
+    let prefetched = match harness.engine.prefetch(&batch, ReadTier::Memory) {
+        Err(EngineError::WouldBlock) => harness.engine.prefetch(&batch, ReadTier::Disk)?,
+        from_memory => from_memory?,
     };
     ensure_eq!(
-        reclaim(&bed, &bed.engine.due(None, later(20), 10)?, later(20))?,
+        reclaim(
+            &harness,
+            &harness.engine.expired_entries(None, after_start(20), 10)?,
+            after_start(20)
+        )?,
         1,
         "entries that went"
     );
     // Proposed at a time when the hinted entry would still live: store time says otherwise.
-    let outcomes = bed.engine.apply(&[Proposal { batch, headers: Some(prefetched) }], START)?;
-    let done =
-        applied(outcomes.into_iter().next().ok_or_else(|| Stop::Failed("no outcome".into()))??)?;
+    let outcomes = harness.engine.apply(&[Proposal { batch, headers: Some(prefetched) }], START)?;
+    let done = applied(
+        outcomes.into_iter().next().ok_or_else(|| CaseError::Failed("no outcome".into()))??,
+    )?;
     ensure_eq!(
         done.items.iter().map(|item| item.kind).collect::<Vec<_>>(),
         vec![Kind::Created, Kind::Updated],
         "the kinds"
     );
-    ensure_eq!(bed.value("a")?.as_deref(), Some(&b"new"[..]), "the value");
+    ensure_eq!(harness.value("a")?.as_deref(), Some(&b"new"[..]), "the value");
     Ok(())
 }
 
-fn records_that_count_are_not_reclaimed(bed: EngineBed) -> Result<(), Stop> {
+fn unexpired_idempotency_records_are_not_reclaimed(
+    harness: EngineHarness,
+) -> Result<(), CaseError> {
     let once = || vec![put_ttl("a", "x", 10)];
-    let first = applied(bed.group(vec![(once(), Some("once"))])?.remove(0))?;
+    let first = applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?;
     let end = first.stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
     let just_before = Timestamp::from_micros(end.as_micros() - 10);
-    reclaim(&bed, &bed.engine.due(None, just_before, 10)?, just_before)?;
+    reclaim(&harness, &harness.engine.expired_entries(None, just_before, 10)?, just_before)?;
     ensure!(
-        applied(bed.group(vec![(once(), Some("once"))])?.remove(0))?.replayed,
+        applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?.replayed,
         "a repeat after the entry was reclaimed"
     );
-    reclaim(&bed, &[], end)?;
-    let again = applied(bed.group(vec![(once(), Some("once"))])?.remove(0))?;
+    reclaim(&harness, &[], end)?;
+    let again = applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?;
     ensure!(!again.replayed, "a repeat after the record ended");
     Ok(())
 }
 
-fn what_is_due_survives_a_reopening(bed: EngineBed) -> Result<(), Stop> {
-    bed.apply(vec![put_ttl("a", pattern(5000), 10), put_ttl("b", "x", 20), put("c", "x")])?;
-    let bed = bed.reopen()?;
-    let due = bed.engine.due(None, later(100), 10)?;
+fn due_entries_survive_reopening(harness: EngineHarness) -> Result<(), CaseError> {
+    harness.apply(vec![put_ttl("a", pattern(5000), 10), put_ttl("b", "x", 20), put("c", "x")])?;
+    let harness = harness.reopen()?;
+    let due = harness.engine.expired_entries(None, after_start(100), 10)?;
     ensure_eq!(
-        due_keys(&bed, later(100), 10)?,
+        due_keys(&harness, after_start(100), 10)?,
         ["a", "b"].map(str::to_owned).to_vec(),
         "due after reopening"
     );
-    ensure_eq!(reclaim(&bed, &due, later(100))?, 2, "entries that went");
-    let bed = bed.reopen()?;
+    ensure_eq!(reclaim(&harness, &due, after_start(100))?, 2, "entries that went");
+    let harness = harness.reopen()?;
     ensure_eq!(
-        due_keys(&bed, later(100), 10)?,
+        due_keys(&harness, after_start(100), 10)?,
         Vec::<String>::new(),
         "due after reclaiming and reopening"
     );
-    ensure_eq!(bed.contents()?.len(), 1, "what is stored");
-    refused(bed.group(vec![(vec![if_present(put("a", "1"))], None)])?.remove(0))?;
+    ensure_eq!(harness.contents()?.len(), 1, "what is stored");
+    failed_conditions(
+        harness.apply_group(vec![(vec![if_present(put("a", "1"))], None)])?.remove(0),
+    )?;
     Ok(())
 }

@@ -6,107 +6,119 @@ mod faulty;
 
 use std::sync::Arc;
 
-use kvstore_conformance::{Fixture, Verdict, run_named};
+use kvstore_conformance::{CaseVerdict, Fixture, run_named};
 
-use self::faulty::{Fault, FaultyFixture};
+use self::faulty::{FaultyFixture, StoreFault};
 
 /// Every fault, with the cases that must fail on it.
-const FAULTS: &[(Fault, &[&str])] = &[
+const FAULTS: &[(StoreFault, &[&str])] = &[
     (
-        Fault::DropsEveryThirdPut,
+        StoreFault::DropsEveryThirdPut,
         &[
-            "a_version_counts_the_updates_of_one_life",
+            "version_counts_updates_since_the_key_was_created",
             "reads_are_never_behind_an_acknowledged_write",
         ],
     ),
     (
-        Fault::ReadsFromAnOldCopy,
+        StoreFault::ServesStaleReads,
         &[
             "every_kind_of_read_sees_an_acknowledged_write",
             "reads_are_never_behind_an_acknowledged_write",
         ],
     ),
     (
-        Fault::SplitsBatches,
-        &["a_batch_is_applied_as_a_whole", "a_failed_condition_leaves_the_whole_batch_undone"],
-    ),
-    (Fault::ShowsHalfABatch, &["readers_see_no_part_of_a_batch", "pages_show_no_part_of_a_batch"]),
-    (
-        Fault::ChecksConditionsBeforeOrdering,
-        &["of_racing_creators_one_wins", "counting_by_revision_loses_no_update"],
+        StoreFault::SplitsBatches,
+        &["batch_is_applied_atomically", "failed_condition_rejects_the_whole_batch"],
     ),
     (
-        Fault::IgnoresConditions,
+        StoreFault::ShowsHalfABatch,
+        &["readers_never_see_a_partial_batch", "pages_never_show_a_partial_batch"],
+    ),
+    (
+        StoreFault::ChecksConditionsBeforeOrdering,
+        &["concurrent_creates_have_one_winner", "counting_by_revision_loses_no_update"],
+    ),
+    (
+        StoreFault::IgnoresConditions,
         &[
-            "each_condition_holds_when_it_should",
-            "a_revision_is_a_safe_lock_where_a_version_is_not",
+            "each_condition_passes_and_fails_as_specified",
+            "revision_detects_a_recreated_key_but_version_does_not",
         ],
     ),
-    (Fault::NamesOneFailedItem, &["every_failed_item_is_named"]),
+    (StoreFault::ReportsOnlyOneFailedItem, &["every_failed_item_is_reported"]),
     (
-        Fault::UsesTheVersionAsRevision,
+        StoreFault::UsesTheVersionAsRevision,
         &[
-            "a_revision_is_a_safe_lock_where_a_version_is_not",
+            "revision_detects_a_recreated_key_but_version_does_not",
             "revisions_are_never_shared_by_batches",
         ],
     ),
-    (Fault::RenewsCreationTimes, &["updated_at_grows_while_the_clock_stands"]),
-    (Fault::AppliesDeletesOfNothing, &["deleting_absent_keys_changes_nothing"]),
-    (Fault::RepeatsTheCursor, &["pages_add_up_to_the_range", "paging_is_exact_under_writes"]),
-    (Fault::SkipsAfterTheCursor, &["pages_add_up_to_the_range", "paging_is_exact_under_writes"]),
-    (Fault::EndsAfterOnePage, &["a_page_ends_at_its_limit", "pages_add_up_to_the_range"]),
-    (Fault::AlwaysHasANext, &["a_full_page_has_a_next_only_where_more_follows"]),
-    (Fault::JoinsPages, &["a_page_ends_at_its_limit", "a_page_ends_at_its_bytes"]),
-    (Fault::OrdersByUtf16, &["keys_are_ordered_by_their_bytes"]),
+    (StoreFault::ResetsCreationTimes, &["updated_at_increases_while_the_clock_is_stopped"]),
+    (StoreFault::AppliesDeletesOfMissingKeys, &["deleting_missing_keys_changes_nothing"]),
+    (StoreFault::RepeatsTheCursor, &["pages_add_up_to_the_range", "paging_is_exact_under_writes"]),
     (
-        Fault::ExcludesTheEnd,
+        StoreFault::SkipsAfterTheCursor,
+        &["pages_add_up_to_the_range", "paging_is_exact_under_writes"],
+    ),
+    (StoreFault::EndsAfterOnePage, &["page_ends_at_its_entry_limit", "pages_add_up_to_the_range"]),
+    (StoreFault::AlwaysHasANext, &["full_page_has_a_cursor_only_if_more_entries_follow"]),
+    (StoreFault::JoinsPages, &["page_ends_at_its_entry_limit", "page_ends_at_its_byte_limit"]),
+    (StoreFault::OrdersByUtf16, &["keys_are_ordered_by_their_bytes"]),
+    (
+        StoreFault::ExcludesTheEnd,
         &["start_and_end_are_inclusive", "start_end_and_prefix_restrict_together"],
     ),
-    (Fault::ScansKeyByKey, &["a_page_is_one_snapshot", "pages_show_no_part_of_a_batch"]),
     (
-        Fault::ReadsManyOneByOne,
-        &["reads_of_many_keys_are_one_snapshot", "readers_see_no_part_of_a_batch"],
-    ),
-    (Fault::SortsReadsOfMany, &["reads_of_many_keys_keep_the_order_asked_for"]),
-    (Fault::ForgetsTheLengthInHeaders, &["header_reads_agree_with_full_reads"]),
-    (
-        Fault::CutsLargeValues,
-        &["values_come_back_byte_for_byte", "large_and_small_values_replace_each_other"],
+        StoreFault::ScansKeyByKey,
+        &["page_is_a_consistent_snapshot", "pages_never_show_a_partial_batch"],
     ),
     (
-        Fault::IgnoresTimesToLive,
+        StoreFault::ReadsManyOneByOne,
+        &["multi_key_read_uses_one_snapshot", "readers_never_see_a_partial_batch"],
+    ),
+    (StoreFault::SortsMultiKeyReads, &["multi_key_read_preserves_the_requested_order"]),
+    (StoreFault::ForgetsTheLengthInHeaders, &["header_reads_agree_with_full_reads"]),
+    (
+        StoreFault::TruncatesLargeValues,
+        &["values_round_trip_byte_for_byte", "large_and_small_values_replace_each_other"],
+    ),
+    (
+        StoreFault::IgnoresTtls,
+        &["key_exists_until_exactly_its_expiry", "every_write_treats_an_expired_key_as_missing"],
+    ),
+    (StoreFault::KeepsAnEarlierExpiry, &["put_without_ttl_clears_the_expiry"]),
+    (
+        StoreFault::IgnoresIdempotencyKeys,
+        &["retry_gets_the_original_outcome", "concurrent_retries_are_applied_once"],
+    ),
+    (StoreFault::RemembersFailures, &["failures_are_not_remembered"]),
+    (
+        StoreFault::RemembersForever,
         &[
-            "a_key_is_there_until_its_expiry_and_absent_from_then_on",
-            "an_expired_key_is_absent_to_every_write",
+            "idempotency_records_expire_after_a_day",
+            "replay_does_not_extend_the_idempotency_record",
         ],
     ),
-    (Fault::KeepsAnEarlierExpiry, &["a_put_without_a_time_to_live_clears_the_expiry"]),
+    (StoreFault::ForgetsMediaTypes, &["media_type_is_returned_with_its_value"]),
+    (StoreFault::WritesWhatItChecks, &["check_does_not_modify_its_key"]),
+    (StoreFault::ReportsRejectionsAsUnknown, &["shutdown_rejects_writes_as_not_applied"]),
     (
-        Fault::IgnoresIdempotencyKeys,
-        &["a_repeat_gets_the_first_answer", "of_racing_repeats_one_is_applied"],
-    ),
-    (Fault::RemembersFailures, &["failures_are_not_remembered"]),
-    (Fault::RemembersForEver, &["records_end_after_a_day", "a_replay_does_not_prolong_its_record"]),
-    (Fault::ForgetsMediaTypes, &["a_media_type_comes_back_with_its_value"]),
-    (Fault::WritesWhatItChecks, &["a_check_changes_nothing_of_its_key"]),
-    (Fault::CallsRefusalsUnknown, &["shutdown_refuses_writes_as_not_applied"]),
-    (
-        Fault::LosesEverythingAtReopening,
-        &["acknowledged_writes_survive_a_reopening", "records_survive_a_reopening"],
+        StoreFault::LosesEverythingAtReopening,
+        &["acknowledged_writes_survive_reopening", "idempotency_records_survive_reopening"],
     ),
     (
-        Fault::RestoresAsIfWrittenNow,
+        StoreFault::RestoresAsIfWrittenNow,
         &[
-            "restored_entries_are_as_they_were",
-            "a_restore_stops_where_something_else_was_written",
-            "what_is_written_after_a_restore_comes_after_it",
+            "restore_preserves_values_and_metadata",
+            "restore_fails_after_another_write",
+            "writes_after_a_restore_are_ordered_after_it",
         ],
     ),
-    (Fault::LosesEverythingInACrash, &["acknowledged_writes_survive_a_crash"]),
+    (StoreFault::LosesEverythingInACrash, &["acknowledged_writes_survive_a_crash"]),
 ];
 
 #[test]
-fn every_deliberate_fault_is_caught_by_the_cases_named_for_it() {
+fn every_deliberate_fault_is_detected_by_its_listed_cases() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(4)
         .enable_all()
@@ -116,10 +128,9 @@ fn every_deliberate_fault_is_caught_by_the_cases_named_for_it() {
         let factory = || FaultyFixture::of(*fault) as Arc<dyn Fixture>;
         let report =
             runtime.block_on(run_named(&factory, cases)).expect("the cases named for the fault");
-        for ruling in report.rulings {
-            let caught =
-                matches!(&ruling.verdict, Verdict::Failed(why) if !why.contains("no end after"));
-            assert!(caught, "{} does not catch {fault:?}: {:?}", ruling.name, ruling.verdict);
+        for result in report.results {
+            let caught = matches!(&result.verdict, CaseVerdict::Failed(reason) if !reason.contains("no end after"));
+            assert!(caught, "{} does not catch {fault:?}: {:?}", result.name, result.verdict);
         }
     }
 }
@@ -134,7 +145,7 @@ fn the_wrapper_without_a_fault_passes_the_same_cases() {
     let mut names: Vec<_> = FAULTS.iter().flat_map(|(_, cases)| cases.iter().copied()).collect();
     names.sort_unstable();
     names.dedup();
-    let factory = || FaultyFixture::of(Fault::None) as Arc<dyn Fixture>;
+    let factory = || FaultyFixture::of(StoreFault::None) as Arc<dyn Fixture>;
     let report = runtime.block_on(run_named(&factory, &names)).expect("the cases of all faults");
     assert_eq!(
         report.failures(),

@@ -6,7 +6,7 @@
 #![expect(clippy::indexing_slicing, reason = "nodes and writes are few, and numbered")]
 
 mod fence;
-mod members;
+mod membership;
 
 use std::{fmt::Debug, hash::Hash, io::Write as _, time::Instant};
 
@@ -19,26 +19,26 @@ where
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
     M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let name = format!("{model:?}");
     // Depth first: many long paths end in a flaw, and one is found long before all shorter ones are searched. With `spawn_bfs` the
     // counterexample is short.
-    let checked = model
+    let checker = model
         .checker()
         .threads(threads)
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_dfs()
         .join();
     let (all, unique, depth) =
-        (checked.state_count(), checked.unique_state_count(), checked.max_depth());
+        (checker.state_count(), checker.unique_state_count(), checker.max_depth());
     let report = format!(
         "{name}: {all} states, {unique} of them different, depth {depth}, in {:.1?}\n",
-        begun.elapsed()
+        started_at.elapsed()
     );
-    (checked, report)
+    (checker, report)
 }
 
-fn tell(report: &str) {
+fn print_report(report: &str) {
     std::io::stderr().write_all(report.as_bytes()).expect("a place to report to");
 }

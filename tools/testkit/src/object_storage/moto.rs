@@ -20,19 +20,19 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use crate::{
-    cache::cache,
-    guard::Guarded,
+    cache::cache_dir,
+    supervisor::SupervisedServer,
     wait::{free_port, wait_until},
 };
 
 const REQUIREMENTS: &str = include_str!("requirements.txt");
-const ANSWER_MAX: Duration = Duration::from_secs(180);
-const KEY: &str = "AKIAKVSTORETESTKEY7Q";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
+const ACCESS_KEY_ID: &str = "AKIAKVSTORETESTKEY7Q";
 
 /// A running S3 server.
 #[derive(Debug)]
 pub struct Moto {
-    server: Guarded,
+    server: SupervisedServer,
     port: u16,
 }
 
@@ -50,12 +50,12 @@ impl Moto {
     ///
     /// # Errors
     /// It can't be installed, or does not start.
-    pub fn start(page: usize) -> Result<Self> {
-        let python = installed()?;
-        let folder = tempfile::Builder::new().prefix("kvstore-moto-").tempdir()?.keep();
-        let (log, port) = (folder.join("log"), free_port()?);
+    pub fn start(page_size: usize) -> Result<Self> {
+        let python = ensure_installed()?;
+        let dir = tempfile::Builder::new().prefix("kvstore-moto-").tempdir()?.keep();
+        let (log, port) = (dir.join("log"), free_port()?);
         let settings =
-            [format!("MOTO_S3_DEFAULT_MAX_KEYS={page}"), format!("TMPDIR={}", folder.display())];
+            [format!("MOTO_S3_DEFAULT_MAX_KEYS={page_size}"), format!("TMPDIR={}", dir.display())];
         let program = [
             python.display().to_string(),
             "-m".into(),
@@ -69,11 +69,11 @@ impl Moto {
             &program,
         ]
         .concat();
-        let moto = Self { server: Guarded::start(&command, "KILL", &folder, &log)?, port };
-        wait_until("an answer of moto", ANSWER_MAX, || {
-            Ok(moto.server.has_ended() || moto.ask("s3", "GET /", b"").is_ok())
+        let moto = Self { server: SupervisedServer::start(&command, "KILL", &dir, &log)?, port };
+        wait_until("an answer of moto", RESPONSE_TIMEOUT, || {
+            Ok(moto.server.has_exited() || moto.send("s3", "GET /", b"").is_ok())
         })?;
-        if moto.server.has_ended() {
+        if moto.server.has_exited() {
             bail!("moto does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
         }
         Ok(moto)
@@ -96,42 +96,42 @@ impl Moto {
     /// # Errors
     /// The server refuses, as in the following methods.
     pub fn new_bucket(&self) -> Result<String> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let name = format!("bucket-{}", MADE.fetch_add(1, Ordering::Relaxed));
-        self.ask("s3", &format!("PUT /{name}"), b"").map(|_| name)
+        static BUCKET_COUNT: AtomicU32 = AtomicU32::new(0);
+        let name = format!("bucket-{}", BUCKET_COUNT.fetch_add(1, Ordering::Relaxed));
+        self.send("s3", &format!("PUT /{name}"), b"").map(|_| name)
     }
 
     /// The names of all objects in a bucket.
     pub fn names(&self, bucket: &str) -> Result<Vec<String>> {
         let listing =
-            self.ask("s3", &format!("GET /{bucket}?list-type=2&max-keys=1000000"), b"")?;
+            self.send("s3", &format!("GET /{bucket}?list-type=2&max-keys=1000000"), b"")?;
         Ok(elements(&listing, "Key"))
     }
 
     /// The content of an object.
     pub fn get(&self, bucket: &str, name: &str) -> Result<Vec<u8>> {
-        self.ask("s3", &format!("GET /{bucket}/{name}"), b"")
+        self.send("s3", &format!("GET /{bucket}/{name}"), b"")
     }
 
     /// Writes an object.
     pub fn put(&self, bucket: &str, name: &str, content: &[u8]) -> Result<()> {
-        self.ask("s3", &format!("PUT /{bucket}/{name}"), content).map(drop)
+        self.send("s3", &format!("PUT /{bucket}/{name}"), content).map(drop)
     }
 
     /// Deletes an object.
     pub fn delete(&self, bucket: &str, name: &str) -> Result<()> {
-        self.ask("s3", &format!("DELETE /{bucket}/{name}"), b"").map(drop)
+        self.send("s3", &format!("DELETE /{bucket}/{name}"), b"").map(drop)
     }
 
     /// Makes a user who may take these actions, and returns its variables. From then on signatures and rights are checked, and the
     /// other methods are refused.
-    pub fn admit_only(&self, actions: &[&str]) -> Result<BTreeMap<&'static str, OsString>> {
+    pub fn allow_only(&self, actions: &[&str]) -> Result<BTreeMap<&'static str, OsString>> {
         let policy = format!(
             r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":{actions:?},"Resource":"*"}}]}}"#
         );
         let policy: String = policy.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let iam = |query: &str| {
-            self.ask(
+            self.send(
                 "iam",
                 &format!("GET /?Version=2010-05-08&UserName=archive&Action={query}"),
                 b"",
@@ -146,43 +146,43 @@ impl Moto {
         {
             variables.insert(variable, elements(&key, element).pop().context(element)?.into());
         }
-        self.ask("s3", "POST /moto-api/reset-auth", b"0").map(|_| variables)
+        self.send("s3", "POST /moto-api/reset-auth", b"0").map(|_| variables)
     }
 
     /// The body of a successful answer. The signature only says which service is meant.
-    fn ask(&self, service: &str, request: &str, body: &[u8]) -> Result<Vec<u8>> {
+    fn send(&self, service: &str, request: &str, body: &[u8]) -> Result<Vec<u8>> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let signature = format!(
-            "AWS4-HMAC-SHA256 Credential={KEY}/20260101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0"
+            "AWS4-HMAC-SHA256 Credential={ACCESS_KEY_ID}/20260101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0"
         );
-        let head = format!(
+        let headers = format!(
             "host: 127.0.0.1:{}\r\nauthorization: {signature}\r\ncontent-length: {}",
             self.port,
             body.len()
         );
         stream.write_all(
-            &[format!("{request} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(), body].concat(),
+            &[format!("{request} HTTP/1.0\r\n{headers}\r\n\r\n").as_bytes(), body].concat(),
         )?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer)?;
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response)?;
         ensure!(
-            answer.get(9) == Some(&b'2'),
+            response.get(9) == Some(&b'2'),
             "moto answers {request} with {}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&response)
         );
-        let end = answer
+        let end = response
             .windows(4)
             .position(|bytes| bytes == b"\r\n\r\n")
             .context("an answer without a head")?;
-        Ok(answer.split_off(end + 4))
+        Ok(response.split_off(end + 4))
     }
 }
 
 pub(super) fn variables(port: u16) -> BTreeMap<&'static str, OsString> {
     let url = format!("http://127.0.0.1:{port}");
     let pairs = [
-        ("AWS_ACCESS_KEY_ID", KEY),
+        ("AWS_ACCESS_KEY_ID", ACCESS_KEY_ID),
         ("AWS_SECRET_ACCESS_KEY", "test-secret"),
         ("AWS_ENDPOINT_URL", &url),
         ("AWS_METADATA_ENDPOINT", &url),
@@ -199,23 +199,23 @@ fn elements(xml: &[u8], name: &str) -> Vec<String> {
 }
 
 /// The Python that has moto.
-fn installed() -> Result<PathBuf> {
+fn ensure_installed() -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     REQUIREMENTS.hash(&mut hasher);
-    let folder = cache(&format!("moto-{:016x}", hasher.finish()))
+    let dir = cache_dir(&format!("moto-{:016x}", hasher.finish()))
         .context("there is no home directory for moto")?;
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&dir)?;
     // Tests and the torture run start side by side.
-    let lock = File::create(folder.join("lock"))?;
+    let lock = File::create(dir.join("lock"))?;
     lock.lock()?;
-    let python = folder.join("venv/bin/python");
-    if !(folder.join("installed").exists() && python.exists()) {
-        fs::write(folder.join("requirements.txt"), REQUIREMENTS)?;
+    let python = dir.join("venv/bin/python");
+    if !(dir.join("installed").exists() && python.exists()) {
+        fs::write(dir.join("requirements.txt"), REQUIREMENTS)?;
         // Debian's own Python, which install-deps.sh installs with its venv.
         let script = "/usr/bin/python3 -m venv --clear venv
             venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement requirements.txt
             touch installed";
-        let output = Command::new("sh").args(["-ec", script]).current_dir(&folder).output()?;
+        let output = Command::new("sh").args(["-ec", script]).current_dir(&dir).output()?;
         ensure!(
             output.status.success(),
             "moto can't be installed: {}",

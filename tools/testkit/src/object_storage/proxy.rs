@@ -12,47 +12,47 @@ use std::{
 
 use anyhow::Result;
 
-use super::{answer::Answer, moto::variables, request::Request};
+use super::{moto::variables, request::Request, response::MockResponse};
 
 /// The longest wait for a client or for the server.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
+const IO_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What becomes of a request.
 #[derive(Debug, Clone)]
-pub enum Treatment {
+pub enum ProxyAction {
     /// It passes.
     Pass,
     /// The connection is cut, and the server sees nothing.
-    LoseRequest,
+    DropRequest,
     /// The server does its work, and the connection is cut.
-    LoseAnswer,
+    DropResponse,
     /// The connection is cut in the middle of the answer.
-    CutAnswer,
+    TruncateResponse,
     /// It passes, and reaches the server again after this long.
-    Repeat(Duration),
+    Duplicate(Duration),
     /// Its body and its answer pass at so many bytes a second.
     Slow(usize),
     /// The server sees nothing, and the client gets no answer until it hangs up.
     Hold,
     /// The same, but the server does its work.
-    HoldAnswer,
+    HoldResponse,
     /// The server sees nothing, and the client gets this.
-    Answer(Answer),
+    Respond(MockResponse),
 }
 
-type Script = Box<dyn FnMut(&Request) -> Treatment + Send>;
+type Script = Box<dyn FnMut(&Request) -> ProxyAction + Send>;
 
-struct State {
+struct StorageProxyState {
     script: Script,
     requests: Vec<Request>,
     /// Requests whose treatment has not ended.
-    under_way: usize,
+    in_flight: usize,
 }
 
 /// A proxy on loopback. It ends with this value.
 pub struct StorageProxy {
     port: u16,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<StorageProxyState>>,
 }
 
 impl StorageProxy {
@@ -63,10 +63,10 @@ impl StorageProxy {
     pub fn start(server: u16) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let port = listener.local_addr()?.port();
-        let state = Arc::new(Mutex::new(State {
-            script: Box::new(|_| Treatment::Pass),
+        let state = Arc::new(Mutex::new(StorageProxyState {
+            script: Box::new(|_| ProxyAction::Pass),
             requests: Vec::new(),
-            under_way: 0,
+            in_flight: 0,
         }));
         let weak = Arc::downgrade(&state);
         thread::spawn(move || accept(&listener, &weak, server));
@@ -77,9 +77,9 @@ impl StorageProxy {
     ///
     /// # Errors
     /// The system has no port to give.
-    pub fn mock(mut script: impl FnMut(&Request) -> Answer + Send + 'static) -> Result<Self> {
+    pub fn mock(mut script: impl FnMut(&Request) -> MockResponse + Send + 'static) -> Result<Self> {
         let proxy = Self::start(0)?;
-        proxy.script(move |request| Treatment::Answer(script(request)));
+        proxy.script(move |request| ProxyAction::Respond(script(request)));
         Ok(proxy)
     }
 
@@ -96,13 +96,13 @@ impl StorageProxy {
     }
 
     /// Decides what becomes of each request from now on.
-    pub fn script(&self, script: impl FnMut(&Request) -> Treatment + Send + 'static) {
+    pub fn script(&self, script: impl FnMut(&Request) -> ProxyAction + Send + 'static) {
         lock(&self.state).script = Box::new(script);
     }
 
     /// Treats all requests from now on alike.
-    pub fn treat_all(&self, treatment: Treatment) {
-        self.script(move |_| treatment.clone());
+    pub fn apply_to_all(&self, action: ProxyAction) {
+        self.script(move |_| action.clone());
     }
 
     /// All requests so far, in the order of their arrival.
@@ -114,27 +114,27 @@ impl StorageProxy {
     /// Whether no request is on its way to the server or back.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        lock(&self.state).under_way == 0
+        lock(&self.state).in_flight == 0
     }
 }
 
 impl Drop for StorageProxy {
     fn drop(&mut self) {
         // The accepting thread ends at the first connection after the state has gone.
-        self.state = Arc::new(Mutex::new(State {
-            script: Box::new(|_| Treatment::Pass),
+        self.state = Arc::new(Mutex::new(StorageProxyState {
+            script: Box::new(|_| ProxyAction::Pass),
             requests: Vec::new(),
-            under_way: 0,
+            in_flight: 0,
         }));
         TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).ok();
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<StorageProxyState>) -> MutexGuard<'_, StorageProxyState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn accept(listener: &TcpListener, state: &Weak<Mutex<State>>, server: u16) {
+fn accept(listener: &TcpListener, state: &Weak<Mutex<StorageProxyState>>, server: u16) {
     for client in listener.incoming().flatten().take_while(|_| state.strong_count() > 0) {
         let state = Weak::clone(state);
         // A connection that fails is the client's matter.
@@ -143,80 +143,80 @@ fn accept(listener: &TcpListener, state: &Weak<Mutex<State>>, server: u16) {
 }
 
 /// Serves one request: the server closes each connection too.
-fn serve(client: &TcpStream, state: &Weak<Mutex<State>>, server: u16) -> Result<()> {
-    client.set_read_timeout(Some(SILENCE_MAX))?;
-    client.set_write_timeout(Some(SILENCE_MAX))?;
+fn serve(client: &TcpStream, state: &Weak<Mutex<StorageProxyState>>, server: u16) -> Result<()> {
+    client.set_read_timeout(Some(IO_TIMEOUT))?;
+    client.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut reader = BufReader::new(client);
     let (request, head) = Request::read(&mut reader)?;
-    let treatment = {
+    let action = {
         let Some(state) = state.upgrade() else { return Ok(()) };
         let mut state = lock(&state);
         state.requests.push(request.clone());
-        state.under_way += 1;
+        state.in_flight += 1;
         (state.script)(&request)
     };
-    let result = treat(&mut reader, &request, head, &treatment, server);
+    let result = apply_action(&mut reader, &request, head, &action, server);
     if let Some(state) = state.upgrade() {
-        lock(&state).under_way -= 1;
+        lock(&state).in_flight -= 1;
     }
-    if matches!(treatment, Treatment::Hold | Treatment::HoldAnswer) {
+    if matches!(action, ProxyAction::Hold | ProxyAction::HoldResponse) {
         io::copy(&mut reader, &mut io::sink())?;
     }
     Ok(result?)
 }
 
-fn treat(
+fn apply_action(
     reader: &mut BufReader<&TcpStream>,
     request: &Request,
     mut bytes: Vec<u8>,
-    treatment: &Treatment,
+    action: &ProxyAction,
     server: u16,
 ) -> io::Result<()> {
     let mut client = *reader.get_ref();
-    let rate = if let Treatment::Slow(rate) = treatment { *rate } else { usize::MAX };
+    let rate = if let ProxyAction::Slow(rate) = action { *rate } else { usize::MAX };
     let head = bytes.len();
     bytes.resize(head + request.length(), 0);
-    for piece in bytes.split_at_mut(head).1.chunks_mut(rate / 10) {
-        reader.read_exact(piece)?;
-        pace(piece.len(), rate);
+    for chunk in bytes.split_at_mut(head).1.chunks_mut(rate / 10) {
+        reader.read_exact(chunk)?;
+        throttle(chunk.len(), rate);
     }
-    match treatment {
-        Treatment::Pass | Treatment::Slow(_) => {
-            forward(&bytes, server)?.chunks(rate / 10).try_for_each(|piece| {
-                pace(piece.len(), rate);
-                client.write_all(piece)
+    match action {
+        ProxyAction::Pass | ProxyAction::Slow(_) => {
+            forward(&bytes, server)?.chunks(rate / 10).try_for_each(|chunk| {
+                throttle(chunk.len(), rate);
+                client.write_all(chunk)
             })
         }
-        Treatment::LoseRequest | Treatment::Hold => Ok(()),
-        Treatment::LoseAnswer | Treatment::HoldAnswer => forward(&bytes, server).map(drop),
-        Treatment::CutAnswer => forward(&bytes, server)
-            .and_then(|answer| client.write_all(answer.split_at(answer.len() / 2).0)),
-        Treatment::Repeat(delay) => {
+        ProxyAction::DropRequest | ProxyAction::Hold => Ok(()),
+        ProxyAction::DropResponse | ProxyAction::HoldResponse => forward(&bytes, server).map(drop),
+        ProxyAction::TruncateResponse => forward(&bytes, server)
+            .and_then(|response| client.write_all(response.split_at(response.len() / 2).0)),
+        ProxyAction::Duplicate(delay) => {
             client.write_all(&forward(&bytes, server)?)?;
             client.shutdown(std::net::Shutdown::Write)?;
             wait(*delay);
             forward(&bytes, server).map(drop)
         }
-        Treatment::Answer(answer) => client.write_all(&answer.bytes(&request.method)),
+        ProxyAction::Respond(response) => client.write_all(&response.to_bytes(&request.method)),
     }
 }
 
 fn forward(request: &[u8], server: u16) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, server))?;
-    stream.set_read_timeout(Some(SILENCE_MAX))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.write_all(request)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(answer)
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(response)
 }
 
-fn pace(bytes: usize, rate: usize) {
+fn throttle(bytes: usize, rate: usize) {
     wait(Duration::from_secs_f64(bytes as f64 / rate as f64));
 }
 
 fn wait(time: Duration) {
     let end = Instant::now() + time;
-    while let Some(left) = end.checked_duration_since(Instant::now()) {
-        thread::park_timeout(left);
+    while let Some(remaining) = end.checked_duration_since(Instant::now()) {
+        thread::park_timeout(remaining);
     }
 }

@@ -34,18 +34,18 @@ impl Request {
     }
 
     /// Reads a head, and returns it with its bytes.
-    pub(super) fn read(from: &mut impl BufRead) -> Result<(Self, Vec<u8>)> {
+    pub(super) fn read(reader: &mut impl BufRead) -> Result<(Self, Vec<u8>)> {
         let mut bytes = Vec::new();
         while !bytes.ends_with(b"\r\n\r\n") {
-            ensure!(from.read_until(b'\n', &mut bytes)? > 0, "the client has gone");
+            ensure!(reader.read_until(b'\n', &mut bytes)? > 0, "the client has gone");
         }
         let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut head = httparse::Request::new(&mut headers);
-        head.parse(&bytes)?;
-        let headers = head.headers.iter().map(|header| {
+        let mut parsed = httparse::Request::new(&mut headers);
+        parsed.parse(&bytes)?;
+        let headers = parsed.headers.iter().map(|header| {
             (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into())
         });
-        let (method, target) = head.method.zip(head.path).context("a request line")?;
+        let (method, target) = parsed.method.zip(parsed.path).context("a request line")?;
         Ok((
             Self { method: method.into(), target: target.into(), headers: headers.collect() },
             bytes,

@@ -5,9 +5,9 @@ use std::path::Path;
 use kvstore_testkit::Launch;
 
 #[tokio::test]
-async fn a_server_that_does_not_start_says_why_and_gets_no_settings_of_the_machine() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut launch = Launch::new(Path::new("kvstore"), folder.path(), "data").expect("a port");
+async fn failed_startup_reports_its_log_and_inherits_no_environment() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut launch = Launch::new(Path::new("kvstore"), dir.path(), "data").expect("a port");
     launch.environment.insert("REDIS_URL", "ours".into());
     launch.wrapper = ["sh", "-c", "env; echo $0 $*; exit 3"].map(Into::into).into();
     let error = launch

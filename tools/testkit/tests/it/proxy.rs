@@ -12,7 +12,7 @@ use kvstore_testkit::{Direction, Flow, Proxy, wait_until};
 /// Long enough for whatever should come.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// Long enough to see that something does not come.
-const SILENCE: Duration = Duration::from_millis(200);
+const IDLE_WAIT: Duration = Duration::from_millis(200);
 
 /// A server that sends back what it is sent, and a link to it.
 fn echo() -> Proxy {
@@ -22,9 +22,9 @@ fn echo() -> Proxy {
         for stream in listener.incoming() {
             let mut stream = stream.expect("a connection");
             thread::spawn(move || {
-                let mut piece = [0; 1024];
-                while let Ok(read @ 1..) = stream.read(&mut piece) {
-                    let bytes = piece.get(..read).expect("what was read");
+                let mut buffer = [0; 1024];
+                while let Ok(read @ 1..) = stream.read(&mut buffer) {
+                    let bytes = buffer.get(..read).expect("what was read");
                     if stream.write_all(bytes).is_err() {
                         return;
                     }
@@ -42,31 +42,31 @@ fn connect(proxy: &Proxy) -> TcpStream {
     stream
 }
 
-fn say(stream: &mut TcpStream, text: &str) {
+fn send(stream: &mut TcpStream, text: &str) {
     stream.write_all(text.as_bytes()).expect("the text goes out");
 }
 
 #[track_caller]
-fn hears(stream: &mut TcpStream, text: &str) {
-    let mut heard = vec![0; text.len()];
-    stream.read_exact(&mut heard).expect("an answer");
-    assert_eq!(String::from_utf8_lossy(&heard), text);
+fn assert_receives(stream: &mut TcpStream, text: &str) {
+    let mut received = vec![0; text.len()];
+    stream.read_exact(&mut received).expect("an answer");
+    assert_eq!(String::from_utf8_lossy(&received), text);
 }
 
 #[track_caller]
-fn hears_nothing(stream: &mut TcpStream) {
-    stream.set_read_timeout(Some(SILENCE)).expect("a time-out");
-    let heard = stream.read(&mut [0; 16]).expect_err("nothing should come").kind();
+fn assert_receives_nothing(stream: &mut TcpStream) {
+    stream.set_read_timeout(Some(IDLE_WAIT)).expect("a time-out");
+    let received = stream.read(&mut [0; 16]).expect_err("nothing should come").kind();
     assert!(
-        matches!(heard, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut),
-        "{heard:?}"
+        matches!(received, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut),
+        "{received:?}"
     );
     stream.set_read_timeout(Some(DEADLINE)).expect("a time-out");
 }
 
 /// The connection ended, in order or not.
 #[track_caller]
-fn is_cut(stream: &mut TcpStream) {
+fn assert_closed(stream: &mut TcpStream) {
     let read = stream.read(&mut [0; 16]);
     assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     assert!(
@@ -76,107 +76,107 @@ fn is_cut(stream: &mut TcpStream) {
 }
 
 #[test]
-fn bytes_pass_and_so_does_their_end() {
+fn data_and_end_of_stream_are_forwarded() {
     let proxy = echo();
     let mut stream = connect(&proxy);
-    say(&mut stream, "hello");
-    hears(&mut stream, "hello");
+    send(&mut stream, "hello");
+    assert_receives(&mut stream, "hello");
     stream.shutdown(Shutdown::Write).expect("an end");
-    hears(&mut stream, "bye");
-    is_cut(&mut stream);
+    assert_receives(&mut stream, "bye");
+    assert_closed(&mut stream);
     assert_eq!(proxy.accepted(), 1);
     wait_until("the end of the connection", DEADLINE, || Ok(proxy.open() == 0)).expect("it ends");
 }
 
 #[test]
-fn a_cut_ends_what_is_open_and_takes_what_comes() {
+fn cut_closes_open_connections_and_accepts_new_ones() {
     let proxy = echo();
     let mut stream = connect(&proxy);
-    say(&mut stream, "1");
-    hears(&mut stream, "1");
+    send(&mut stream, "1");
+    assert_receives(&mut stream, "1");
     proxy.cut();
-    is_cut(&mut stream);
+    assert_closed(&mut stream);
     let mut stream = connect(&proxy);
-    say(&mut stream, "2");
-    hears(&mut stream, "2");
+    send(&mut stream, "2");
+    assert_receives(&mut stream, "2");
 }
 
 #[test]
-fn a_link_that_refuses_closes_every_connection_until_it_is_healed() {
+fn refusing_proxy_closes_every_connection_until_healed() {
     let proxy = echo();
     proxy.refuse();
-    is_cut(&mut connect(&proxy));
-    is_cut(&mut connect(&proxy));
+    assert_closed(&mut connect(&proxy));
+    assert_closed(&mut connect(&proxy));
     proxy.heal();
     let mut stream = connect(&proxy);
-    say(&mut stream, "1");
-    hears(&mut stream, "1");
+    send(&mut stream, "1");
+    assert_receives(&mut stream, "1");
 }
 
 #[test]
-fn what_is_held_arrives_when_the_link_is_well_again() {
+fn held_data_arrives_after_healing() {
     for direction in [Direction::ToServer, Direction::ToClient] {
         let proxy = echo();
         let mut stream = connect(&proxy);
         proxy.set(direction, Flow::Hold);
-        say(&mut stream, "1");
-        hears_nothing(&mut stream);
+        send(&mut stream, "1");
+        assert_receives_nothing(&mut stream);
         proxy.heal();
-        hears(&mut stream, "1");
+        assert_receives(&mut stream, "1");
     }
 }
 
 #[test]
-fn what_is_delayed_arrives_later() {
+fn delayed_data_arrives_after_the_delay() {
     let proxy = echo();
     let mut stream = connect(&proxy);
-    proxy.set_both(Flow::Delay(SILENCE));
-    let began = Instant::now();
-    say(&mut stream, "1");
-    hears(&mut stream, "1");
-    assert!(began.elapsed() >= SILENCE * 2, "it came after {:?}", began.elapsed());
+    proxy.set_both(Flow::Delay(IDLE_WAIT));
+    let started = Instant::now();
+    send(&mut stream, "1");
+    assert_receives(&mut stream, "1");
+    assert!(started.elapsed() >= IDLE_WAIT * 2, "it came after {:?}", started.elapsed());
 }
 
 #[test]
-fn an_answer_can_be_lost_after_the_request_has_arrived() {
+fn response_can_be_lost_after_the_request_arrives() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let proxy = Proxy::start(listener.local_addr().expect("an address").port()).expect("a proxy");
     let mut client = connect(&proxy);
     let (mut server, _) = listener.accept().expect("a connection");
     proxy.set(Direction::ToClient, Flow::CutAtNext);
-    say(&mut client, "do it");
-    hears(&mut server, "do it");
-    say(&mut server, "done");
-    is_cut(&mut client);
+    send(&mut client, "do it");
+    assert_receives(&mut server, "do it");
+    send(&mut server, "done");
+    assert_closed(&mut client);
     server.set_read_timeout(Some(DEADLINE)).expect("a time-out");
-    is_cut(&mut server);
+    assert_closed(&mut server);
 }
 
 #[test]
-fn one_direction_can_be_closed_while_the_other_goes_on() {
+fn half_close_leaves_the_other_direction_open() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let proxy = Proxy::start(listener.local_addr().expect("an address").port()).expect("a proxy");
     let mut client = connect(&proxy);
     let (mut server, _) = listener.accept().expect("a connection");
-    say(&mut client, "1");
-    hears(&mut server, "1");
+    send(&mut client, "1");
+    assert_receives(&mut server, "1");
     proxy.half_close(Direction::ToServer);
     server.set_read_timeout(Some(DEADLINE)).expect("a time-out");
-    is_cut(&mut server);
-    say(&mut server, "still here");
-    hears(&mut client, "still here");
+    assert_closed(&mut server);
+    send(&mut server, "still here");
+    assert_receives(&mut client, "still here");
 }
 
 #[test]
-fn only_the_client_that_is_held_waits() {
+fn holding_one_client_does_not_affect_others() {
     let proxy = echo();
     let mut stream = connect(&proxy);
     proxy.hold_client([127, 0, 1, 1].into());
-    say(&mut stream, "another client is held");
-    hears(&mut stream, "another client is held");
+    send(&mut stream, "another client is held");
+    assert_receives(&mut stream, "another client is held");
     proxy.hold_client([127, 0, 0, 1].into());
-    say(&mut stream, "late");
-    hears_nothing(&mut stream);
+    send(&mut stream, "late");
+    assert_receives_nothing(&mut stream);
     proxy.heal();
-    hears(&mut stream, "late");
+    assert_receives(&mut stream, "late");
 }

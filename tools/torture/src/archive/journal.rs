@@ -18,7 +18,7 @@ pub(super) type Contents = BTreeMap<String, Bytes>;
 
 /// A batch of puts, or one delete.
 #[derive(Debug, Clone)]
-pub(super) struct Write {
+pub(super) struct JournaledWrite {
     /// The seed of its values.
     pub(super) id: u64,
     /// Keys, each with the length of its value, or None for a delete.
@@ -30,7 +30,7 @@ pub(super) struct Write {
     pub(super) revision: Option<u64>,
 }
 
-impl Write {
+impl JournaledWrite {
     pub(super) fn values(&self) -> impl Iterator<Item = (&String, Option<Bytes>)> {
         self.changes
             .iter()
@@ -41,7 +41,7 @@ impl Write {
 
 /// The writes that a store has to hold.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Expected {
+pub(super) enum ExpectedWrites {
     /// All that were acknowledged before this time, and any later ones.
     Until(Timestamp),
     /// The same, but none that was sent after it.
@@ -50,15 +50,15 @@ pub(super) enum Expected {
     Revision { last: u64, sent: Timestamp },
 }
 
-impl Expected {
+impl ExpectedWrites {
     pub(super) const ALL: Self = Self::Until(Timestamp::MAX);
 
-    fn requires(self, write: &Write) -> bool {
+    fn requires(self, write: &JournaledWrite) -> bool {
         let (Self::Until(time) | Self::At(time) | Self::Revision { sent: time, .. }) = self;
         write.acknowledged.is_some_and(|acknowledged| acknowledged < time)
     }
 
-    fn forbids(self, write: &Write) -> bool {
+    fn forbids(self, write: &JournaledWrite) -> bool {
         match self {
             Self::Until(_) => false,
             Self::At(time) => write.sent > time,
@@ -69,49 +69,50 @@ impl Expected {
 
 /// The writes of each writer, in their order.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Journal(pub(super) Vec<Vec<Write>>);
+pub(super) struct ArchiveJournal(pub(super) Vec<Vec<JournaledWrite>>);
 
-impl Journal {
+impl ArchiveJournal {
     /// How many writes of each writer a store holds, or what is wrong with it.
     pub(super) fn compare(
         &self,
         contents: &Contents,
-        expected: Expected,
+        expected: ExpectedWrites,
     ) -> Result<Vec<usize>, String> {
         let mut counts = Vec::new();
         for (writer, writes) in self.0.iter().enumerate() {
             let prefix = key_prefix(writer);
-            let own = contents
+            let writer_contents = contents
                 .iter()
                 .filter(|(key, _)| key.starts_with(&prefix))
                 .map(|(key, value)| (key, value.clone()))
                 .collect();
-            let count = prefix_of(writes, &own)
+            let count = matching_prefix_len(writes, &writer_contents)
                 .ok_or_else(|| format!("the keys {prefix} are in no state that they ever had"))?;
-            let (held, lacking) = writes.split_at(count);
-            if let Some(write) = lacking.iter().find(|write| expected.requires(write)) {
+            let (present, missing) = writes.split_at(count);
+            if let Some(write) = missing.iter().find(|write| expected.requires(write)) {
                 return Err(format!("{expected:?}: it lacks {write:?}"));
             }
-            if let Some(write) = held.iter().find(|write| expected.forbids(write)) {
+            if let Some(write) = present.iter().find(|write| expected.forbids(write)) {
                 return Err(format!("{expected:?}: it has {write:?}"));
             }
             counts.push(count);
         }
         let split = || self.0.iter().zip(&counts).map(|(writes, count)| writes.split_at(*count));
-        let newest = split().flat_map(|(held, _)| held).filter_map(|write| write.revision).max();
+        let newest =
+            split().flat_map(|(present, _)| present).filter_map(|write| write.revision).max();
         match (
             newest,
-            split().flat_map(|(_, lacking)| lacking).filter_map(|write| write.revision).min(),
+            split().flat_map(|(_, missing)| missing).filter_map(|write| write.revision).min(),
         ) {
-            (Some(held), Some(lacking)) if lacking < held => {
-                Err(format!("it has revision {held}, and lacks {lacking}"))
+            (Some(present), Some(missing)) if missing < present => {
+                Err(format!("it has revision {present}, and lacks {missing}"))
             }
             _ => Ok(counts),
         }
     }
 
     /// The time of the first acknowledgement that a store with so many writes lacks.
-    pub(super) fn first_lacking(&self, counts: &[usize]) -> Option<Timestamp> {
+    pub(super) fn first_missing_ack_time(&self, counts: &[usize]) -> Option<Timestamp> {
         self.0
             .iter()
             .zip(counts)
@@ -120,7 +121,7 @@ impl Journal {
     }
 
     /// Goes on from a store with so many writes: the later ones never happened, and none of the others can be lost any more.
-    pub(super) fn settle(&mut self, counts: &[usize], now: Timestamp) {
+    pub(super) fn truncate_to(&mut self, counts: &[usize], now: Timestamp) {
         for (writes, count) in self.0.iter_mut().zip(counts) {
             writes.truncate(*count);
             if let Some(last) = writes.last_mut() {
@@ -130,12 +131,14 @@ impl Journal {
     }
 
     /// The revision of a batch that was sent and acknowledged within these times.
-    pub(super) fn revision_within(&self, from: Timestamp, to: Timestamp) -> Option<Expected> {
+    pub(super) fn revision_within(&self, from: Timestamp, to: Timestamp) -> Option<ExpectedWrites> {
         self.0
             .iter()
             .flatten()
             .filter(|write| write.sent >= from && write.acknowledged.is_some_and(|time| time <= to))
-            .find_map(|write| Some(Expected::Revision { last: write.revision?, sent: write.sent }))
+            .find_map(|write| {
+                Some(ExpectedWrites::Revision { last: write.revision?, sent: write.sent })
+            })
     }
 }
 
@@ -144,7 +147,10 @@ pub(super) fn key_prefix(writer: usize) -> String {
 }
 
 /// The number of writes after which the keys had these values.
-fn prefix_of(writes: &[Write], found: &BTreeMap<&String, Bytes>) -> Option<usize> {
+fn matching_prefix_len(
+    writes: &[JournaledWrite],
+    found: &BTreeMap<&String, Bytes>,
+) -> Option<usize> {
     let Some(last_batch) =
         found.values().filter_map(|value| crate::value::author(value)).map(|(id, _)| id).max()
     else {
@@ -157,7 +163,7 @@ fn prefix_of(writes: &[Write], found: &BTreeMap<&String, Bytes>) -> Option<usize
         .find(|count| state_after(writes.split_at(*count).0) == *found)
 }
 
-fn state_after(writes: &[Write]) -> BTreeMap<&String, Bytes> {
+fn state_after(writes: &[JournaledWrite]) -> BTreeMap<&String, Bytes> {
     let mut last = BTreeMap::new();
     for write in writes {
         last.extend(
@@ -182,8 +188,8 @@ mod tests {
     }
 
     /// Writer 0 has the revisions 1, 3 and a delete; writer 1 has revision 2. Write `n` takes from second `10 n` to `10 n + 1`.
-    fn journal() -> Journal {
-        let write = |id: u64, keys: &[&str], length: Option<usize>| Write {
+    fn journal() -> ArchiveJournal {
+        let write = |id: u64, keys: &[&str], length: Option<usize>| JournaledWrite {
             id,
             changes: keys.iter().map(|key| (format!("{PREFIX}{key}"), length)).collect(),
             sent: second(10 * id.cast_signed()),
@@ -195,26 +201,26 @@ mod tests {
             write(3, &["0/0", "0/1"], Some(30)),
             write(4, &["0/1"], None),
         ];
-        Journal(vec![first, vec![write(2, &["1/0"], Some(30))]])
+        ArchiveJournal(vec![first, vec![write(2, &["1/0"], Some(30))]])
     }
 
-    fn contents(journal: &Journal, counts: [usize; 2]) -> Contents {
+    fn contents(journal: &ArchiveJournal, counts: [usize; 2]) -> Contents {
         let states =
             journal.0.iter().zip(counts).flat_map(|(writes, count)| state_after(&writes[..count]));
         states.map(|(key, value)| (key.clone(), value)).collect()
     }
 
     #[test]
-    fn only_the_state_of_the_expected_moment_passes() {
+    fn only_states_at_the_expected_time_pass() {
         let journal = journal();
         for (expected, passing) in [
-            (Expected::ALL, &[[3, 1]][..]),
-            (Expected::Until(second(25)), &[[1, 1], [2, 1], [3, 1]]),
-            (Expected::At(second(5)), &[[0, 0]]),
-            (Expected::At(second(35)), &[[2, 1]]),
-            (Expected::Revision { last: 2, sent: second(20) }, &[[1, 0], [1, 1]]),
+            (ExpectedWrites::ALL, &[[3, 1]][..]),
+            (ExpectedWrites::Until(second(25)), &[[1, 1], [2, 1], [3, 1]]),
+            (ExpectedWrites::At(second(5)), &[[0, 0]]),
+            (ExpectedWrites::At(second(35)), &[[2, 1]]),
+            (ExpectedWrites::Revision { last: 2, sent: second(20) }, &[[1, 0], [1, 1]]),
             // Not [2, 0]: revision 3 without revision 2.
-            (Expected::Until(second(15)), &[[1, 0], [1, 1], [2, 1], [3, 1]]),
+            (ExpectedWrites::Until(second(15)), &[[1, 0], [1, 1], [2, 1], [3, 1]]),
         ] {
             let all = (0..=3).flat_map(|first| [[first, 0], [first, 1]]);
             let passed: Vec<_> = all
@@ -225,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_batch_and_a_changed_byte_are_found() {
+    fn partial_batch_and_corrupt_byte_are_detected() {
         let (journal, key) = (journal(), format!("{PREFIX}0/1"));
         let mut changed = contents(&journal, [2, 1])[&key].to_vec();
         changed[29] ^= 1;
         for wrong in [contents(&journal, [1, 1])[&key].clone(), changed.into()] {
             let mut found = contents(&journal, [2, 1]);
             found.insert(key.clone(), wrong);
-            assert!(journal.compare(&found, Expected::Until(second(0))).is_err());
+            assert!(journal.compare(&found, ExpectedWrites::Until(second(0))).is_err());
         }
     }
 }

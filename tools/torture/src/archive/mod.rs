@@ -15,18 +15,18 @@ mod writers;
 
 use anyhow::Context as _;
 
-use self::{plan::plan, rounds::Rounds, storage::Storage};
+use self::{plan::plan, rounds::ArchiveRounds, storage::ArchiveStorage};
 use crate::{
-    mount::Disk,
+    mount::LoopDisk,
     setup::Setup,
-    summary::{Report, not_run, say},
+    summary::{TestReport, not_run, print_line},
 };
 
 const DISK_MIB: u64 = 1_024;
 
 /// The kind of the place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum LocationKind {
     Bucket,
     Directory,
 }
@@ -34,31 +34,31 @@ pub(crate) enum Place {
 /// `seconds`: how many random seconds are restored in all.
 pub(crate) async fn run(
     setup: &Setup,
-    place: Place,
+    location_kind: LocationKind,
     count: u32,
-    seconds: u32,
-) -> anyhow::Result<Report> {
-    let name = format!("archive-{place:?}").to_lowercase();
-    let disk = match Disk::mounted(&setup.scratch, &name, DISK_MIB)? {
+    point_in_time_restores: u32,
+) -> anyhow::Result<TestReport> {
+    let name = format!("archive-{location_kind:?}").to_lowercase();
+    let disk = match LoopDisk::mounted(&setup.scratch, &name, DISK_MIB)? {
         Ok(disk) => disk,
-        Err(why) => return not_run(why),
+        Err(reason) => return not_run(reason),
     };
-    let storage = match place {
-        Place::Bucket => Storage::bucket()?,
-        Place::Directory => Storage::directory(
-            Disk::mounted(&setup.scratch, "place", DISK_MIB)?.map_err(anyhow::Error::msg)?,
+    let storage = match location_kind {
+        LocationKind::Bucket => ArchiveStorage::bucket()?,
+        LocationKind::Directory => ArchiveStorage::directory(
+            LoopDisk::mounted(&setup.scratch, "place", DISK_MIB)?.map_err(anyhow::Error::msg)?,
         )?,
     };
-    let mut rounds = Rounds::new(setup, &name, disk, storage)?;
+    let mut rounds = ArchiveRounds::new(setup, &name, disk, storage)?;
     // Half of them while the archive grows, the others from all of it.
-    let seconds_each = seconds / 2 / count.max(1);
+    let restores_per_round = point_in_time_restores / 2 / count.max(1);
     for (number, round) in (1..).zip(plan(count)) {
         rounds
-            .run(round, seconds_each)
+            .run(round, restores_per_round)
             .await
             .with_context(|| format!("round {number}, {round:?}"))?;
-        say(&format!("{name}: round {number} of {count}, {round:?}"));
+        print_line(&format!("{name}: round {number} of {count}, {round:?}"));
     }
-    rounds.finish(seconds).await.context("after the last round")?;
-    Ok(Report::Passed(format!("{count} rounds; {}", rounds.text())))
+    rounds.finish(point_in_time_restores).await.context("after the last round")?;
+    Ok(TestReport::Passed(format!("{count} rounds; {}", rounds.summary())))
 }

@@ -2,18 +2,18 @@
 
 use rand::seq::SliceRandom as _;
 
-use super::storage::Condition;
+use super::storage::StorageCondition;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Round {
-    pub(super) trouble: Trouble,
-    pub(super) ending: Ending,
+pub(super) struct ArchiveRound {
+    pub(super) scenario: ArchiveScenario,
+    pub(super) termination: Termination,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum ArchiveScenario {
     /// The storage is like this until after the end, and through the next start.
-    Storage(Condition),
+    Storage(StorageCondition),
     /// None, and `--archive-every` has its default.
     DefaultLag,
     /// The storage is away for longer than the longest backoff, and comes back.
@@ -29,32 +29,44 @@ pub(super) enum Trouble {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum Termination {
     Kill,
     PowerCut,
-    Stop,
+    Shutdown,
     /// The server is killed and its directory deleted. The restored store goes on in the same place.
     MachineLost,
 }
 
 /// Every condition with every ending, and six long rounds, in a random order; then the same again.
-pub(super) fn plan(count: u32) -> impl Iterator<Item = Round> {
+pub(super) fn plan(count: u32) -> impl Iterator<Item = ArchiveRound> {
     let shuffled = || {
-        let endings = [Ending::Kill, Ending::PowerCut, Ending::Stop, Ending::MachineLost];
-        let conditions = [Condition::Healthy, Condition::Flaky, Condition::Away, Condition::Full];
-        let short = conditions
-            .into_iter()
-            .flat_map(|condition| endings.map(|ending| (Trouble::Storage(condition), ending)));
-        let long = [
-            (Trouble::DefaultLag, Ending::MachineLost),
-            (Trouble::LongOutage, Ending::Kill),
-            (Trouble::DiskFills, Ending::PowerCut),
-            (Trouble::Emptied, Ending::MachineLost),
-            (Trouble::RolledBack, Ending::Kill),
-            (Trouble::Overlap, Ending::Stop),
+        let terminations = [
+            Termination::Kill,
+            Termination::PowerCut,
+            Termination::Shutdown,
+            Termination::MachineLost,
         ];
-        let mut rounds: Vec<_> =
-            short.chain(long).map(|(trouble, ending)| Round { trouble, ending }).collect();
+        let conditions = [
+            StorageCondition::Healthy,
+            StorageCondition::Flaky,
+            StorageCondition::Unavailable,
+            StorageCondition::Full,
+        ];
+        let short = conditions.into_iter().flat_map(|condition| {
+            terminations.map(|termination| (ArchiveScenario::Storage(condition), termination))
+        });
+        let long = [
+            (ArchiveScenario::DefaultLag, Termination::MachineLost),
+            (ArchiveScenario::LongOutage, Termination::Kill),
+            (ArchiveScenario::DiskFills, Termination::PowerCut),
+            (ArchiveScenario::Emptied, Termination::MachineLost),
+            (ArchiveScenario::RolledBack, Termination::Kill),
+            (ArchiveScenario::Overlap, Termination::Shutdown),
+        ];
+        let mut rounds: Vec<_> = short
+            .chain(long)
+            .map(|(scenario, termination)| ArchiveRound { scenario, termination })
+            .collect();
         rounds.shuffle(&mut rand::rng());
         rounds
     };

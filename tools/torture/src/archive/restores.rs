@@ -8,51 +8,58 @@ use kvstore_testkit::Launch;
 use rand::{Rng as _, seq::IndexedRandom as _};
 
 use super::{
-    journal::{Expected, Journal},
-    storage::Storage,
+    journal::{ArchiveJournal, ExpectedWrites},
+    storage::ArchiveStorage,
     writers::contents,
 };
 use crate::server::Server;
 
-const COMMAND_MAX: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The other machine, and what it has compared.
-pub(super) struct Restores {
+pub(super) struct RestoreVerifier {
     launch: Launch,
-    place: std::ffi::OsString,
+    location: std::ffi::OsString,
     /// Of the newest state, of a second, and of a revision.
-    pub(super) newest: u32,
-    pub(super) seconds: u32,
-    pub(super) revisions: u32,
+    pub(super) latest_restores: u32,
+    pub(super) time_restores: u32,
+    pub(super) revision_restores: u32,
     /// Seconds within a gap that were refused.
-    pub(super) refused: u32,
+    pub(super) rejected_restores: u32,
 }
 
-impl Restores {
-    pub(super) fn new(mut launch: Launch, storage: &Storage) -> Self {
+impl RestoreVerifier {
+    pub(super) fn new(mut launch: Launch, storage: &ArchiveStorage) -> Self {
         launch.environment = storage.direct_variables();
-        Self { launch, place: storage.place(), newest: 0, seconds: 0, revisions: 0, refused: 0 }
+        Self {
+            launch,
+            location: storage.location(),
+            latest_restores: 0,
+            time_restores: 0,
+            revision_restores: 0,
+            rejected_restores: 0,
+        }
     }
 
     /// Restores the newest state into a directory that is not there.
     pub(super) async fn restore_into(&self, data_dir: &Path) -> Result<()> {
-        succeeded(
+        ensure_success(
             "restore",
             &self.run(&["restore"], &["--data-dir".into(), data_dir.display().to_string()]).await?,
         )
     }
 
     pub(super) async fn check(&self) -> Result<()> {
-        succeeded("check", &self.run(&["check"], &[]).await?)
+        ensure_success("check", &self.run(&["check"], &[]).await?)
     }
 
     /// Returns how many writes of each writer the restored store has.
     pub(super) async fn compare(
         &mut self,
-        journal: &Journal,
-        expected: Expected,
+        journal: &ArchiveJournal,
+        expected: ExpectedWrites,
     ) -> Result<Vec<usize>> {
-        succeeded(&format!("restore of {expected:?}"), &self.restore(expected, None).await?)?;
+        ensure_success(&format!("restore of {expected:?}"), &self.restore(expected, None).await?)?;
         self.compare_restored(journal, expected).await
     }
 
@@ -60,14 +67,14 @@ impl Restores {
     pub(super) async fn recover_and_discard(
         &mut self,
         history: &str,
-        journal: &Journal,
+        journal: &ArchiveJournal,
     ) -> Result<()> {
-        succeeded(
+        ensure_success(
             "restore of the abandoned history",
-            &self.restore(Expected::ALL, Some(history)).await?,
+            &self.restore(ExpectedWrites::ALL, Some(history)).await?,
         )?;
-        self.compare_restored(journal, Expected::ALL).await?;
-        succeeded(
+        self.compare_restored(journal, ExpectedWrites::ALL).await?;
+        ensure_success(
             "discard",
             &self
                 .run(&["archive", "discard"], &[format!("--history={history}"), "--yes".into()])
@@ -78,14 +85,15 @@ impl Restores {
     /// Restores a random second of these times. Now and then a revision of that second too.
     pub(super) async fn compare_random(
         &mut self,
-        journal: &Journal,
+        journal: &ArchiveJournal,
         times: &[Range<Timestamp>],
     ) -> Result<()> {
         let Some(second) = random_second(times)? else { return Ok(()) };
-        self.compare(journal, Expected::At(second)).await?;
-        let before =
+        self.compare(journal, ExpectedWrites::At(second)).await?;
+        let range_start =
             times.iter().find(|range| range.contains(&second)).map_or(second, |range| range.start);
-        let revision = journal.revision_within(before.max(second - Duration::from_secs(1)), second);
+        let revision =
+            journal.revision_within(range_start.max(second - Duration::from_secs(1)), second);
         if let Some(revision) = revision.filter(|_| rand::rng().random_ratio(1, 5)) {
             self.compare(journal, revision).await?;
         }
@@ -93,16 +101,18 @@ impl Restores {
     }
 
     /// A second that may lie in a gap is restored rightly, or refused.
-    pub(super) async fn compare_or_refuse(
+    pub(super) async fn compare_or_expect_rejection(
         &mut self,
-        journal: &Journal,
+        journal: &ArchiveJournal,
         times: Range<Timestamp>,
     ) -> Result<()> {
         let Some(second) = random_second(&[times])? else { return Ok(()) };
-        let output = self.restore(Expected::At(second), None).await?;
+        let output = self.restore(ExpectedWrites::At(second), None).await?;
         match output.status.code() {
-            Some(0) => self.compare_restored(journal, Expected::At(second)).await.map(drop)?,
-            Some(2) => self.refused += 1,
+            Some(0) => {
+                self.compare_restored(journal, ExpectedWrites::At(second)).await.map(drop)?
+            }
+            Some(2) => self.rejected_restores += 1,
             _ => bail!(
                 "a restore of {second}, in a gap, ended with {}: {}",
                 output.status,
@@ -112,7 +122,7 @@ impl Restores {
         Ok(())
     }
 
-    async fn restore(&self, expected: Expected, history: Option<&str>) -> Result<Output> {
+    async fn restore(&self, expected: ExpectedWrites, history: Option<&str>) -> Result<Output> {
         let data_dir = &self.launch.data_dir;
         if data_dir.exists() {
             std::fs::remove_dir_all(data_dir)?;
@@ -120,59 +130,59 @@ impl Restores {
         let mut arguments = vec!["--data-dir".into(), data_dir.display().to_string()];
         arguments.extend(history.map(|history| format!("--history={history}")));
         arguments.extend(match expected {
-            Expected::Until(_) => None,
-            Expected::At(time) => Some(format!("--at={time}")),
-            Expected::Revision { last, .. } => Some(format!("--at={last}")),
+            ExpectedWrites::Until(_) => None,
+            ExpectedWrites::At(time) => Some(format!("--at={time}")),
+            ExpectedWrites::Revision { last, .. } => Some(format!("--at={last}")),
         });
         self.run(&["restore"], &arguments).await
     }
 
     async fn compare_restored(
         &mut self,
-        journal: &Journal,
-        expected: Expected,
+        journal: &ArchiveJournal,
+        expected: ExpectedWrites,
     ) -> Result<Vec<usize>> {
         let server = Server::start(&self.launch).await?;
         let contents = contents(&server.client).await?;
         server.kill().await?;
         match expected {
-            Expected::Until(_) => self.newest += 1,
-            Expected::At(_) => self.seconds += 1,
-            Expected::Revision { .. } => self.revisions += 1,
+            ExpectedWrites::Until(_) => self.latest_restores += 1,
+            ExpectedWrites::At(_) => self.time_restores += 1,
+            ExpectedWrites::Revision { .. } => self.revision_restores += 1,
         }
         journal
             .compare(&contents, expected)
-            .map_err(|fault| anyhow!("a restored store is wrong: {fault}"))
+            .map_err(|violation| anyhow!("a restored store is wrong: {violation}"))
     }
 
-    async fn run(&self, verb: &[&str], arguments: &[String]) -> Result<Output> {
+    async fn run(&self, subcommand: &[&str], arguments: &[String]) -> Result<Output> {
         let mut command = self.launch.command();
         command
-            .args(verb)
-            .arg(&self.place)
+            .args(subcommand)
+            .arg(&self.location)
             .args(arguments)
             .envs(&self.launch.environment)
             .kill_on_drop(true);
-        Ok(tokio::time::timeout(COMMAND_MAX, command.output())
+        Ok(tokio::time::timeout(COMMAND_TIMEOUT, command.output())
             .await
-            .with_context(|| format!("{verb:?} hangs"))??)
+            .with_context(|| format!("{subcommand:?} hangs"))??)
     }
 }
 
-fn succeeded(what: &str, output: &Output) -> Result<()> {
-    let said =
+fn ensure_success(description: &str, output: &Output) -> Result<()> {
+    let printed =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
-    ensure!(output.status.success(), "{what} ended with {}: {said}", output.status);
+    ensure!(output.status.success(), "{description} ended with {}: {printed}", output.status);
     Ok(())
 }
 
 /// A whole second within one of these times, if they have any.
 fn random_second(times: &[Range<Timestamp>]) -> Result<Option<Timestamp>> {
-    let seconds: Vec<_> = times
+    let candidates: Vec<_> = times
         .iter()
         .flat_map(|range| range.start.as_second() + 1..=range.end.as_second())
         .collect();
-    Ok(seconds
+    Ok(candidates
         .choose(&mut rand::rng())
         .map(|second| Timestamp::from_second(*second))
         .transpose()?)

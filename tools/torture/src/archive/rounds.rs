@@ -1,4 +1,5 @@
-//! `Rounds`: one store with an archive through the rounds of a plan, and the times that have to be restorable.
+//! `ArchiveRounds`: one store with an archive through the rounds of a plan, and the times that have
+//! to be restorable.
 
 mod incidents;
 
@@ -14,82 +15,87 @@ use kvstore_client::{Client, WriteOutcome};
 use kvstore_testkit::{Launch, Signal};
 
 use super::{
-    journal::{Expected, Journal},
-    plan::{Ending, Round, Trouble},
-    restores::Restores,
-    storage::{Condition, Storage},
+    journal::{ArchiveJournal, ExpectedWrites},
+    plan::{ArchiveRound, ArchiveScenario, Termination},
+    restores::RestoreVerifier,
+    storage::{ArchiveStorage, StorageCondition},
     writers::{WRITERS, Writers, contents},
 };
 use crate::{
-    filler::{Filler, Left},
-    histories::random,
-    mount::Disk,
+    filler::{DiskFiller, FreeSpace},
+    histories::random_duration,
+    mount::LoopDisk,
     server::Server,
     setup::Setup,
     workload::request,
 };
 
 /// What a restore may lack where the storage was healthy.
-const LOSS_MAX: Duration = Duration::from_secs(10);
+const MAX_LOSS: Duration = Duration::from_secs(10);
 const LOAD_MS: Range<u64> = 1_500..5_000;
 /// Between two and three uploads at the default interval.
 const DEFAULT_LAG_LOAD_MS: Range<u64> = 20_000..30_000;
 const LONG_OUTAGE: Duration = Duration::from_secs(70);
 /// The longest backoff, a snapshot, and time to spare.
-const CATCH_UP_MAX: Duration = Duration::from_secs(240);
-const POLL: Duration = Duration::from_millis(100);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(240);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXIT_UNARCHIVED: i32 = 9;
-const FLOOR_MIB: u64 = 32;
+const FREE_SPACE_THRESHOLD_MIB: u64 = 32;
 /// The room above the floor on a disk that fills, and what is written meanwhile.
-const ROOM_MIB: u64 = 256;
-const BALLAST_MIB: u64 = 2 * ROOM_MIB;
+const HEADROOM_MIB: u64 = 256;
+const BALLAST_MIB: u64 = 2 * HEADROOM_MIB;
 
-pub(super) struct Rounds {
+pub(super) struct ArchiveRounds {
     launch: Launch,
-    disk: Disk,
-    storage: Storage,
-    journal: Journal,
-    restores: Restores,
+    disk: LoopDisk,
+    storage: ArchiveStorage,
+    journal: ArchiveJournal,
+    restores: RestoreVerifier,
     /// Every second of these can be restored. The last one grows with what health reports.
     restorable: Vec<Range<Timestamp>>,
     /// What the directory holds at the next start.
-    on_disk: Expected,
+    on_disk: ExpectedWrites,
     acknowledged: usize,
     /// The most that a restore has lacked with healthy storage.
     longest_loss: Duration,
     /// The second server of an overlapping deployment.
-    second: Launch,
+    second_server: Launch,
     /// The longest time until health reported an incident.
     slowest_report: Duration,
 }
 
 /// The part `archive` of a server's health.
 #[derive(Debug)]
-struct Health {
+struct ArchiveHealth {
     /// Earlier writes are archived.
     archived_until: Timestamp,
     is_restorable: bool,
     problem: Option<String>,
 }
 
-impl Rounds {
-    pub(super) fn new(setup: &Setup, name: &str, disk: Disk, storage: Storage) -> Result<Self> {
+impl ArchiveRounds {
+    pub(super) fn new(
+        setup: &Setup,
+        name: &str,
+        disk: LoopDisk,
+        storage: ArchiveStorage,
+    ) -> Result<Self> {
         let mut launch = setup.launch(name)?;
         launch.data_dir = disk.path.join("data");
         launch.environment = storage.variables();
         launch.environment.extend([
-            ("KVSTORE_ARCHIVE", storage.place()),
-            ("KVSTORE_FREE_SPACE_FLOOR_MB", FLOOR_MIB.to_string().into()),
+            ("KVSTORE_ARCHIVE", storage.location()),
+            ("KVSTORE_FREE_SPACE_FLOOR_MB", FREE_SPACE_THRESHOLD_MIB.to_string().into()),
             // The log stays for the archive alone.
             ("KVSTORE_CHANGES_KEPT_MB", "1".into()),
         ]);
         let (restores, journal) = (
-            Restores::new(setup.launch(&format!("{name}-restored"))?, &storage),
-            Journal(vec![Vec::new(); WRITERS]),
+            RestoreVerifier::new(setup.launch(&format!("{name}-restored"))?, &storage),
+            ArchiveJournal(vec![Vec::new(); WRITERS]),
         );
-        let (restorable, on_disk) = (Vec::new(), Expected::ALL);
-        let mut second = setup.launch(&format!("{name}-second"))?;
-        second.environment.clone_from(&launch.environment);
+        let (restorable, on_disk) = (Vec::new(), ExpectedWrites::ALL);
+        let mut second_server = setup.launch(&format!("{name}-second"))?;
+        second_server.environment.clone_from(&launch.environment);
         let (longest_loss, slowest_report) = Default::default();
         Ok(Self {
             launch,
@@ -101,7 +107,7 @@ impl Rounds {
             on_disk,
             acknowledged: 0,
             longest_loss,
-            second,
+            second_server,
             slowest_report,
         })
     }
@@ -109,80 +115,93 @@ impl Rounds {
     /// `seconds`: how many random seconds are restored after it.
     pub(super) async fn run(
         &mut self,
-        Round { trouble, ending }: Round,
-        seconds: u32,
+        ArchiveRound { scenario, termination }: ArchiveRound,
+        restore_count: u32,
     ) -> Result<()> {
         self.launch.environment.insert("KVSTORE_ARCHIVE_EVERY", "1s".into());
         let uses_defaults = matches!(
-            trouble,
-            Trouble::DefaultLag | Trouble::Emptied | Trouble::RolledBack | Trouble::Overlap
+            scenario,
+            ArchiveScenario::DefaultLag
+                | ArchiveScenario::Emptied
+                | ArchiveScenario::RolledBack
+                | ArchiveScenario::Overlap
         );
         if uses_defaults {
             self.launch.environment.remove("KVSTORE_ARCHIVE_EVERY");
         }
         let mut server = self.start().await?;
-        let is_healthy = uses_defaults || trouble == Trouble::Storage(Condition::Healthy);
+        let is_healthy =
+            uses_defaults || scenario == ArchiveScenario::Storage(StorageCondition::Healthy);
         if is_healthy || self.restorable.is_empty() {
             self.catch_up(&server.client).await?;
         }
-        match trouble {
-            Trouble::RolledBack => server = self.roll_back(server).await?,
-            Trouble::Overlap => self.overlap(&server.client).await?,
+        match scenario {
+            ArchiveScenario::RolledBack => server = self.roll_back(server).await?,
+            ArchiveScenario::Overlap => self.overlap(&server.client).await?,
             _ => {}
         }
         let writers = Writers::start(&server.client);
-        let gap = self.cause(trouble, &server.client).await?;
-        let ended = Timestamp::now();
-        let is_archived = self.end(server, ending).await?;
+        let gap = self.run_scenario(scenario, &server.client).await?;
+        let terminated_at = Timestamp::now();
+        let is_archived = self.terminate(server, termination).await?;
         ensure!(
-            is_archived || !is_healthy || ending != Ending::Stop,
+            is_archived || !is_healthy || termination != Termination::Shutdown,
             "the shutdown left writes unarchived although the storage was healthy"
         );
-        self.acknowledged += writers.end(&mut self.journal).await?;
-        self.storage.settle()?;
+        self.acknowledged += writers.finish(&mut self.journal).await?;
+        self.storage.wait_until_idle()?;
 
         let reported = self.restorable.last().context("nothing is restorable")?.end;
         let expected = match (is_archived, is_healthy) {
-            (true, _) => Expected::ALL,
-            (false, true) => Expected::Until(reported.max(ended - LOSS_MAX)),
-            (false, false) => Expected::Until(reported),
+            (true, _) => ExpectedWrites::ALL,
+            (false, true) => ExpectedWrites::Until(reported.max(terminated_at - MAX_LOSS)),
+            (false, false) => ExpectedWrites::Until(reported),
         };
         let counts = self.restores.compare(&self.journal, expected).await?;
-        if let Some(lacking) = self.journal.first_lacking(&counts).filter(|_| is_healthy) {
-            self.longest_loss =
-                self.longest_loss.max(ended.duration_since(lacking).try_into().unwrap_or_default());
+        if let Some(first_missing) =
+            self.journal.first_missing_ack_time(&counts).filter(|_| is_healthy)
+        {
+            self.longest_loss = self
+                .longest_loss
+                .max(terminated_at.duration_since(first_missing).try_into().unwrap_or_default());
         }
-        for _ in 0..seconds {
+        for _ in 0..restore_count {
             self.restores.compare_random(&self.journal, &self.restorable).await?;
             if let Some(gap) = &gap {
-                self.restores.compare_or_refuse(&self.journal, gap.clone()).await?;
+                self.restores.compare_or_expect_rejection(&self.journal, gap.clone()).await?;
             }
         }
-        if ending == Ending::MachineLost {
+        if termination == Termination::MachineLost {
             std::fs::remove_dir_all(&self.launch.data_dir)?;
             self.restores.restore_into(&self.launch.data_dir).await?;
             // The first start of a new store asks the storage.
-            self.storage.set(Condition::Healthy).await?;
+            self.storage.set_condition(StorageCondition::Healthy).await?;
             self.on_disk = expected;
         }
         Ok(())
     }
 
     /// Lets the archive catch up, checks it, and restores random seconds until there were so many.
-    pub(super) async fn finish(&mut self, seconds: u32) -> Result<()> {
+    pub(super) async fn finish(&mut self, restore_count: u32) -> Result<()> {
         let server = self.start().await?;
         self.catch_up(&server.client).await?;
-        self.end(server, Ending::Stop).await?;
+        self.terminate(server, Termination::Shutdown).await?;
         self.restores.check().await?;
-        self.restores.compare(&self.journal, Expected::ALL).await?;
-        for _ in self.restores.seconds..seconds {
+        self.restores.compare(&self.journal, ExpectedWrites::ALL).await?;
+        for _ in self.restores.time_restores..restore_count {
             self.restores.compare_random(&self.journal, &self.restorable).await?;
         }
         Ok(())
     }
 
-    pub(super) fn text(&self) -> String {
-        let Restores { newest, seconds, revisions, refused, .. } = self.restores;
+    pub(super) fn summary(&self) -> String {
+        let RestoreVerifier {
+            latest_restores: newest,
+            time_restores: seconds,
+            revision_restores: revisions,
+            rejected_restores: refused,
+            ..
+        } = self.restores;
         format!(
             "{} writes acknowledged; {} restores compared ({newest} of the newest state, {seconds} of a second, {revisions} of a revision), \
              {refused} seconds in a gap refused; with healthy storage a restore lacked at most the last {:.1?}; \
@@ -198,71 +217,73 @@ impl Rounds {
     async fn start(&mut self) -> Result<Server> {
         let server = Server::start(&self.launch).await?;
         let counts = self.journal.compare(&contents(&server.client).await?, self.on_disk);
-        self.journal.settle(
-            &counts.map_err(|fault| anyhow!("the server's own store is wrong: {fault}"))?,
+        self.journal.truncate_to(
+            &counts.map_err(|violation| anyhow!("the server's own store is wrong: {violation}"))?,
             Timestamp::now(),
         );
-        self.on_disk = Expected::ALL;
+        self.on_disk = ExpectedWrites::ALL;
         Ok(server)
     }
 
     /// Lets the writers work under a trouble. Returns the times that may have become a gap.
-    async fn cause(
+    async fn run_scenario(
         &mut self,
-        trouble: Trouble,
+        scenario: ArchiveScenario,
         client: &Client,
     ) -> Result<Option<Range<Timestamp>>> {
         let mut gap = None;
-        match trouble {
-            Trouble::Storage(condition) => self.storage.set(condition).await?,
-            Trouble::DefaultLag => self.watch(client, random(DEFAULT_LAG_LOAD_MS)).await?,
-            Trouble::LongOutage => {
-                self.storage.set(Condition::Away).await?;
-                self.watch(client, LONG_OUTAGE).await?;
+        match scenario {
+            ArchiveScenario::Storage(condition) => self.storage.set_condition(condition).await?,
+            ArchiveScenario::DefaultLag => {
+                self.track_progress(client, random_duration(DEFAULT_LAG_LOAD_MS)).await?
+            }
+            ArchiveScenario::LongOutage => {
+                self.storage.set_condition(StorageCondition::Unavailable).await?;
+                self.track_progress(client, LONG_OUTAGE).await?;
                 ensure!(
                     health(client).await?.problem.is_some(),
                     "health reports no problem after an outage of {LONG_OUTAGE:?}"
                 );
                 self.catch_up(client).await?;
             }
-            Trouble::Emptied => self.empty_archive(client).await?,
-            Trouble::RolledBack | Trouble::Overlap => {}
-            Trouble::DiskFills => gap = Some(self.fill_disk(client).await?),
+            ArchiveScenario::Emptied => self.empty_archive(client).await?,
+            ArchiveScenario::RolledBack | ArchiveScenario::Overlap => {}
+            ArchiveScenario::DiskFills => gap = Some(self.fill_disk(client).await?),
         }
-        self.watch(client, random(LOAD_MS)).await.map(|()| gap)
+        self.track_progress(client, random_duration(LOAD_MS)).await.map(|()| gap)
     }
 
     /// Writes go on, the gap is reported, and a snapshot closes it.
     async fn fill_disk(&mut self, client: &Client) -> Result<Range<Timestamp>> {
         self.catch_up(client).await?;
-        let (filler, begun) = (Filler::on(&self.disk.path)?, Instant::now());
-        self.storage.set(Condition::Away).await?;
-        filler.take(Left::Bytes((FLOOR_MIB + ROOM_MIB) << 20)).await?;
+        let (filler, started_at) = (DiskFiller::new(&self.disk.path)?, Instant::now());
+        self.storage.set_condition(StorageCondition::Unavailable).await?;
+        filler.fill(FreeSpace::Bytes((FREE_SPACE_THRESHOLD_MIB + HEADROOM_MIB) << 20)).await?;
         let (ballast, mut written) = (Bytes::from(vec![b'b'; 1 << 20]), 0);
         while written < BALLAST_MIB {
             ensure!(
-                begun.elapsed() < CATCH_UP_MAX,
+                started_at.elapsed() < CATCH_UP_TIMEOUT,
                 "the held log stops writes: {written} of {BALLAST_MIB} MiB were taken"
             );
             match request::put(client, "ballast", ballast.clone()).await {
                 Ok(()) => written += 1,
                 Err(error) if error.outcome() == WriteOutcome::NotApplied => {
-                    tokio::time::sleep(POLL).await
+                    tokio::time::sleep(POLL_INTERVAL).await
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         while !health(client).await?.problem.is_some_and(|problem| problem.contains("gap")) {
             ensure!(
-                begun.elapsed() < 2 * CATCH_UP_MAX,
+                started_at.elapsed() < 2 * CATCH_UP_TIMEOUT,
                 "health reports no gap: {:?}",
                 health(client).await?
             );
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let before = std::mem::take(&mut self.restorable);
         self.catch_up(client).await?;
-        filler.give_back().await?;
+        filler.release().await?;
         let gap = before
             .last()
             .zip(self.restorable.first())
@@ -273,41 +294,44 @@ impl Rounds {
 
     /// Heals the storage, and waits until health reports all writes until now as archived.
     async fn catch_up(&mut self, client: &Client) -> Result<()> {
-        self.storage.set(Condition::Healthy).await?;
-        let (begun, mut goal) = (Instant::now(), None);
+        self.storage.set_condition(StorageCondition::Healthy).await?;
+        let (started_at, mut target) = (Instant::now(), None);
         loop {
             let health = health(client).await?;
             if health.is_restorable && health.problem.is_none() {
-                let goal = *goal.get_or_insert_with(Timestamp::now);
-                if health.archived_until >= goal {
-                    let start = self.restorable.pop().map_or(goal, |range| range.start);
+                let target = *target.get_or_insert_with(Timestamp::now);
+                if health.archived_until >= target {
+                    let start = self.restorable.pop().map_or(target, |range| range.start);
                     self.restorable.push(start..health.archived_until);
                     return Ok(());
                 }
             }
-            ensure!(begun.elapsed() < CATCH_UP_MAX, "the archive does not catch up: {health:?}");
-            tokio::time::sleep(POLL).await;
+            ensure!(
+                started_at.elapsed() < CATCH_UP_TIMEOUT,
+                "the archive does not catch up: {health:?}"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Notes for some time how far health says that the archive is.
-    async fn watch(&mut self, client: &Client, time: Duration) -> Result<()> {
-        let begun = Instant::now();
-        while begun.elapsed() < time {
+    async fn track_progress(&mut self, client: &Client, duration: Duration) -> Result<()> {
+        let started_at = Instant::now();
+        while started_at.elapsed() < duration {
             let health = health(client).await?;
             if let Some(range) = self.restorable.last_mut().filter(|_| health.is_restorable) {
                 range.end = range.end.max(health.archived_until);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Returns whether the server's exit code says that all of its writes are archived.
-    async fn end(&mut self, server: Server, ending: Ending) -> Result<bool> {
-        match ending {
-            Ending::Kill | Ending::MachineLost => server.kill().await.map(|()| false),
-            Ending::Stop => {
+    async fn terminate(&mut self, server: Server, termination: Termination) -> Result<bool> {
+        match termination {
+            Termination::Kill | Termination::MachineLost => server.kill().await.map(|()| false),
+            Termination::Shutdown => {
                 let status = server.stop().await?;
                 ensure!(
                     status.success() || status.code() == Some(EXIT_UNARCHIVED),
@@ -315,8 +339,8 @@ impl Rounds {
                 );
                 Ok(status.success())
             }
-            Ending::PowerCut => {
-                // A machine without power answers nothing: see `forget_answers_after`.
+            Termination::PowerCut => {
+                // A machine without power answers nothing: see `discard_acks_after`.
                 server.process.signal(Signal::STOP)?;
                 let mut disks: Vec<_> =
                     [Some(&mut self.disk), self.storage.disk()].into_iter().flatten().collect();
@@ -331,20 +355,20 @@ impl Rounds {
     }
 }
 
-async fn health(client: &Client) -> Result<Health> {
-    let asked = Timestamp::now();
+async fn health(client: &Client) -> Result<ArchiveHealth> {
+    let requested_at = Timestamp::now();
     let document = client.health().await?.document;
-    let member = |name: &str| {
+    let field = |name: &str| {
         document
             .pointer(&format!("/archive/{name}"))
             .with_context(|| format!("no archive.{name} in {document}"))
     };
-    Ok(Health {
-        archived_until: asked
+    Ok(ArchiveHealth {
+        archived_until: requested_at
             - Duration::from_secs(
-                member("behind_seconds")?.as_u64().context("behind_seconds is no number")?,
+                field("behind_seconds")?.as_u64().context("behind_seconds is no number")?,
             ),
-        is_restorable: member("restorable_since")?.is_string(),
-        problem: member("problem")?.as_str().map(str::to_owned),
+        is_restorable: field("restorable_since")?.is_string(),
+        problem: field("problem")?.as_str().map(str::to_owned),
     })
 }

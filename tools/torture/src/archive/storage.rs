@@ -3,34 +3,34 @@
 use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
 use anyhow::Result;
-use kvstore_testkit::{Answer, Moto, StorageProxy, Treatment, wait_until};
+use kvstore_testkit::{MockResponse, Moto, ProxyAction, StorageProxy, wait_until};
 use rand::Rng as _;
 
 use crate::{
-    filler::{Filler, Left},
-    histories::random,
-    mount::Disk,
+    filler::{DiskFiller, FreeSpace},
+    histories::random_duration,
+    mount::LoopDisk,
 };
 
 /// The time within which the requests of a dead server have arrived.
-const SETTLE_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) enum Storage {
+pub(super) enum ArchiveStorage {
     Bucket { moto: Moto, name: String, proxy: StorageProxy },
-    Directory { disk: Disk, filler: Filler },
+    Directory { disk: LoopDisk, filler: DiskFiller },
 }
 
 /// How the storage behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum StorageCondition {
     Healthy,
     /// Every second request is lost, refused, cut or repeated. A directory has no such failures.
     Flaky,
-    Away,
+    Unavailable,
     Full,
 }
 
-impl Storage {
+impl ArchiveStorage {
     pub(super) fn bucket() -> Result<Self> {
         // Most listings have several pages.
         let moto = Moto::start(50)?;
@@ -41,14 +41,14 @@ impl Storage {
         })
     }
 
-    pub(super) fn directory(disk: Disk) -> Result<Self> {
+    pub(super) fn directory(disk: LoopDisk) -> Result<Self> {
         std::fs::create_dir(disk.path.join("archive"))?;
-        let filler = Filler::on(&disk.path)?;
+        let filler = DiskFiller::new(&disk.path)?;
         rustix::fs::syncfs(std::fs::File::open(&disk.path)?)?;
         Ok(Self::Directory { disk, filler })
     }
 
-    pub(super) fn place(&self) -> OsString {
+    pub(super) fn location(&self) -> OsString {
         match self {
             Self::Bucket { name, .. } => format!("s3://{name}/store").into(),
             Self::Directory { disk, .. } => disk.path.join("archive").into(),
@@ -71,29 +71,35 @@ impl Storage {
         }
     }
 
-    pub(super) async fn set(&self, condition: Condition) -> Result<()> {
+    pub(super) async fn set_condition(&self, condition: StorageCondition) -> Result<()> {
         match (self, condition) {
-            (Self::Bucket { proxy, .. }, Condition::Healthy) => proxy.treat_all(Treatment::Pass),
-            (Self::Bucket { proxy, .. }, Condition::Flaky) => proxy.script(|_| flaky()),
-            (Self::Bucket { proxy, .. }, Condition::Away) => {
-                proxy.treat_all(Treatment::LoseRequest)
+            (Self::Bucket { proxy, .. }, StorageCondition::Healthy) => {
+                proxy.apply_to_all(ProxyAction::Pass)
             }
-            (Self::Bucket { proxy, .. }, Condition::Full) => {
+            (Self::Bucket { proxy, .. }, StorageCondition::Flaky) => {
+                proxy.script(|_| random_flaky_treatment())
+            }
+            (Self::Bucket { proxy, .. }, StorageCondition::Unavailable) => {
+                proxy.apply_to_all(ProxyAction::DropRequest)
+            }
+            (Self::Bucket { proxy, .. }, StorageCondition::Full) => {
                 let is_write = |method: &str| matches!(method, "PUT" | "POST");
                 proxy.script(move |request| {
                     if is_write(&request.method) {
-                        Treatment::Answer(Answer::full())
+                        ProxyAction::Respond(MockResponse::full())
                     } else {
-                        Treatment::Pass
+                        ProxyAction::Pass
                     }
                 });
             }
-            (Self::Directory { filler, .. }, Condition::Healthy | Condition::Flaky) => {
-                filler.give_back().await?
-            }
-            (Self::Directory { filler, .. }, Condition::Away | Condition::Full) => {
-                filler.take(Left::Bytes(0)).await?
-            }
+            (
+                Self::Directory { filler, .. },
+                StorageCondition::Healthy | StorageCondition::Flaky,
+            ) => filler.release().await?,
+            (
+                Self::Directory { filler, .. },
+                StorageCondition::Unavailable | StorageCondition::Full,
+            ) => filler.fill(FreeSpace::Bytes(0)).await?,
         }
         Ok(())
     }
@@ -119,13 +125,13 @@ impl Storage {
     }
 
     /// Waits until nothing that a dead server sent is on its way.
-    pub(super) fn settle(&self) -> Result<()> {
+    pub(super) fn wait_until_idle(&self) -> Result<()> {
         let Self::Bucket { proxy, .. } = self else { return Ok(()) };
-        wait_until("the end of all requests", SETTLE_MAX, || Ok(proxy.is_idle()))
+        wait_until("the end of all requests", DRAIN_TIMEOUT, || Ok(proxy.is_idle()))
     }
 
     /// The disk that loses its power together with the server.
-    pub(super) fn disk(&mut self) -> Option<&mut Disk> {
+    pub(super) fn disk(&mut self) -> Option<&mut LoopDisk> {
         match self {
             Self::Bucket { .. } => None,
             Self::Directory { disk, .. } => Some(disk),
@@ -133,13 +139,13 @@ impl Storage {
     }
 }
 
-fn flaky() -> Treatment {
+fn random_flaky_treatment() -> ProxyAction {
     match rand::rng().random_range(0..10) {
-        0 => Treatment::LoseRequest,
-        1 => Treatment::LoseAnswer,
-        2 => Treatment::CutAnswer,
-        3 => Treatment::Answer(Answer::slow_down()),
-        4 => Treatment::Repeat(random(0..3_000)),
-        _ => Treatment::Pass,
+        0 => ProxyAction::DropRequest,
+        1 => ProxyAction::DropResponse,
+        2 => ProxyAction::TruncateResponse,
+        3 => ProxyAction::Respond(MockResponse::slow_down()),
+        4 => ProxyAction::Duplicate(random_duration(0..3_000)),
+        _ => ProxyAction::Pass,
     }
 }

@@ -15,8 +15,8 @@ use kvstore_types::Key;
 use rand::{Rng as _, seq::index::sample};
 use tokio::task::JoinHandle;
 
-use super::journal::{Contents, Journal, PREFIX, Write, key_prefix};
-use crate::{histories::random, workload::request};
+use super::journal::{ArchiveJournal, Contents, JournaledWrite, PREFIX, key_prefix};
+use crate::{histories::random_duration, workload::request};
 
 pub(super) const WRITERS: usize = 4;
 const KEYS: usize = 64;
@@ -26,7 +26,7 @@ const PAUSE_MS: std::ops::Range<u64> = 0..40;
 /// Writers at work.
 pub(super) struct Writers {
     stop: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<Result<Vec<Write>>>>,
+    tasks: Vec<JoinHandle<Result<Vec<JournaledWrite>>>>,
 }
 
 impl Writers {
@@ -39,7 +39,7 @@ impl Writers {
     }
 
     /// Adds their writes to the journal, and returns how many were acknowledged.
-    pub(super) async fn end(mut self, journal: &mut Journal) -> Result<usize> {
+    pub(super) async fn finish(mut self, journal: &mut ArchiveJournal) -> Result<usize> {
         self.stop.store(true, Ordering::Relaxed);
         let mut acknowledged = 0;
         for (task, writes) in self.tasks.iter_mut().zip(&mut journal.0) {
@@ -75,12 +75,16 @@ pub(super) async fn contents(client: &Client) -> Result<Contents> {
 }
 
 /// Ends after a write whose outcome is unknown.
-async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>) -> Result<Vec<Write>> {
-    let mut writes: Vec<Write> = Vec::new();
+async fn write(
+    client: Client,
+    writer: usize,
+    stop: Arc<AtomicBool>,
+) -> Result<Vec<JournaledWrite>> {
+    let mut writes: Vec<JournaledWrite> = Vec::new();
     while !stop.load(Ordering::Relaxed)
         && writes.last().is_none_or(|last| last.acknowledged.is_some())
     {
-        let mut write = choose(writer, writes.last());
+        let mut write = random_write(writer, writes.last());
         match send(&client, &write).await? {
             Ok(revision) => {
                 (write.acknowledged, write.revision) = (Some(Timestamp::now()), revision)
@@ -92,31 +96,32 @@ async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>) -> Result<V
             Err(_) => {}
         }
         writes.push(write);
-        tokio::time::sleep(random(PAUSE_MS)).await;
+        tokio::time::sleep(random_duration(PAUSE_MS)).await;
     }
     Ok(writes)
 }
 
-fn choose(writer: usize, before: Option<&Write>) -> Write {
+fn random_write(writer: usize, previous: Option<&JournaledWrite>) -> JournaledWrite {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     let mut random = rand::rng();
-    let changes =
-        match before.and_then(|before| before.changes.get(1)).filter(|_| random.random_ratio(1, 4))
-        {
-            Some((key, _)) => vec![(key.clone(), None)],
-            None => {
-                let count = random.random_range(0..5);
-                let keys = [0]
-                    .into_iter()
-                    .chain(sample(&mut random, KEYS - 1, count).into_iter().map(|key| key + 1));
-                let length = |random: &mut rand::rngs::ThreadRng| {
-                    if random.random_ratio(1, 200) { 100_000 } else { random.random_range(20..400) }
-                };
-                keys.map(|key| (format!("{}{key}", key_prefix(writer)), Some(length(&mut random))))
-                    .collect()
-            }
-        };
-    Write {
+    let changes = match previous
+        .and_then(|previous| previous.changes.get(1))
+        .filter(|_| random.random_ratio(1, 4))
+    {
+        Some((key, _)) => vec![(key.clone(), None)],
+        None => {
+            let count = random.random_range(0..5);
+            let keys = [0]
+                .into_iter()
+                .chain(sample(&mut random, KEYS - 1, count).into_iter().map(|key| key + 1));
+            let length = |random: &mut rand::rngs::ThreadRng| {
+                if random.random_ratio(1, 200) { 100_000 } else { random.random_range(20..400) }
+            };
+            keys.map(|key| (format!("{}{key}", key_prefix(writer)), Some(length(&mut random))))
+                .collect()
+        }
+    };
+    JournaledWrite {
         id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
         changes,
         sent: Timestamp::now(),
@@ -126,7 +131,7 @@ fn choose(writer: usize, before: Option<&Write>) -> Write {
 }
 
 /// The revision of a batch.
-async fn send(client: &Client, write: &Write) -> Result<Result<Option<u64>, ClientError>> {
+async fn send(client: &Client, write: &JournaledWrite) -> Result<Result<Option<u64>, ClientError>> {
     let mut items = Vec::new();
     for (key, value) in write.values() {
         let Some(value) = value else {
@@ -134,5 +139,8 @@ async fn send(client: &Client, write: &Write) -> Result<Result<Option<u64>, Clie
         };
         items.push(BatchItem { key: Key::new(key)?, value, ttl: None, condition: None });
     }
-    Ok(client.batch(&items, None).await.map(|answer| answer.revision.map(|revision| revision.0)))
+    Ok(client
+        .batch(&items, None)
+        .await
+        .map(|response| response.revision.map(|revision| revision.0)))
 }

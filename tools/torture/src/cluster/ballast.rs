@@ -9,24 +9,24 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
 
-use super::deployment::Deployment;
-use super::patience::eventually;
+use super::deployment::ClusterDeployment;
+use super::retry::eventually;
 use crate::workload::request;
 
 const BALLAST_MIB: usize = 4;
 /// Several files of the log: a slow node may be far behind.
 const FILL_MIB_MAX: usize = 320;
 /// More than a slow follower may hold.
-const HELD_MIB_MAX: usize = 200;
+const RETAINED_MIB_MAX: usize = 200;
 const COLD_VALUES: u64 = 32;
 const COLD_VALUE_BYTES: usize = 256 << 10;
 
 /// The pause between two values while a node gets round to deleting a file.
-const TRICKLE: Duration = Duration::from_millis(900);
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(900);
 
 /// Writes so much ballast through these nodes, within the limits of all.
 pub(super) async fn write(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     through: &[usize],
     mib: usize,
 ) -> anyhow::Result<()> {
@@ -40,13 +40,13 @@ pub(super) async fn write(
 
 /// Writes ballast until each of `nodes` has begun another file of its log. Returns the files that were the newest before.
 pub(super) async fn fill_log_file(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     through: &[usize],
     nodes: &[usize],
 ) -> anyhow::Result<Vec<PathBuf>> {
     let mut newest = Vec::new();
     for index in nodes {
-        deployment.until_serving(*index).await?;
+        deployment.wait_until_serving(*index).await?;
         let files = deployment.node(*index)?.files.clone();
         newest.push((files.log_files().pop().context("no log")?, files));
     }
@@ -60,33 +60,39 @@ pub(super) async fn fill_log_file(
 }
 
 /// Writes ballast through these nodes until each has deleted all the log that it has now.
-pub(super) async fn outrun_log(deployment: &mut Deployment, nodes: &[usize]) -> anyhow::Result<()> {
+pub(super) async fn write_until_log_purged(
+    deployment: &mut ClusterDeployment,
+    nodes: &[usize],
+) -> anyhow::Result<()> {
     let filled = fill_log_file(deployment, nodes, nodes).await?;
-    for _ in 0..HELD_MIB_MAX / BALLAST_MIB {
-        tokio::time::sleep(TRICKLE).await;
+    for _ in 0..RETAINED_MIB_MAX / BALLAST_MIB {
+        tokio::time::sleep(PURGE_POLL_INTERVAL).await;
         if !filled.iter().any(|file| file.exists()) {
             return Ok(());
         }
         write(deployment, nodes, BALLAST_MIB).await?;
     }
-    anyhow::bail!("one of {filled:?} is still there, {HELD_MIB_MAX} MiB after its end")
+    anyhow::bail!("one of {filled:?} is still there, {RETAINED_MIB_MAX} MiB after its end")
 }
 
 /// Writes the cold values and moves them out of the log, once.
-pub(super) async fn ensure_cold_values(deployment: &mut Deployment) -> anyhow::Result<()> {
+pub(super) async fn ensure_cold_values(deployment: &mut ClusterDeployment) -> anyhow::Result<()> {
     if !deployment.has_cold_values {
         let all = deployment.all();
         for number in 0..COLD_VALUES {
             deployment.put(&all, &cold_key(number), &cold_value(number)).await?;
         }
-        outrun_log(deployment, &all).await?;
+        write_until_log_purged(deployment, &all).await?;
         deployment.has_cold_values = true;
     }
     Ok(())
 }
 
 /// Fails unless a node that serves has all cold values, undamaged.
-pub(super) async fn check_cold_values(deployment: &Deployment, index: usize) -> anyhow::Result<()> {
+pub(super) async fn check_cold_values(
+    deployment: &ClusterDeployment,
+    index: usize,
+) -> anyhow::Result<()> {
     let node = deployment.node(index)?;
     for number in 0..COLD_VALUES {
         let read = eventually("a sound copy of the cold values", async || {

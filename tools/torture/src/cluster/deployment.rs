@@ -1,5 +1,5 @@
-//! `Deployment`: the nodes of a running cluster and a spare machine, and what a client can find out about them. Nodes are named by their
-//! index; the spare one has the last.
+//! `ClusterDeployment`: the nodes of a running cluster and a spare machine, and what a client can
+//! find out about them. Nodes are named by their index; the spare one has the last.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,20 +9,20 @@ use bytes::Bytes;
 use kvstore_client::Client;
 use tokio::time::Instant;
 
-use super::fault::Fault;
-use super::limits::Peaks;
-use super::node::Node;
-use super::patience::eventually;
+use super::fault::ClusterFault;
+use super::limits::PeakUsage;
+use super::node::ClusterNode;
+use super::retry::eventually;
 use crate::setup::Setup;
 use crate::shim::Shim;
 use crate::workload::request;
 
 /// A running cluster, stopped when it is dropped.
-pub(super) struct Deployment {
-    machines: Vec<Node>,
-    pub(super) peaks: Peaks,
+pub(super) struct ClusterDeployment {
+    machines: Vec<ClusterNode>,
+    pub(super) peaks: PeakUsage,
     /// For each fault that the cluster must get over by itself: the times until it took writes again.
-    pub(super) outages: BTreeMap<Fault, Vec<Duration>>,
+    pub(super) outages: BTreeMap<ClusterFault, Vec<Duration>>,
     /// Whether the cold values are in tables and no longer in the log, so that a new node needs a copy.
     pub(super) has_cold_values: bool,
 }
@@ -33,7 +33,7 @@ pub(super) struct Leader {
     pub(super) term: u64,
 }
 
-impl Deployment {
+impl ClusterDeployment {
     /// Starts a cluster whose nodes have one additional environment variable. The inner error is the reason why this machine can't do that.
     pub(super) async fn start(
         setup: &Setup,
@@ -43,19 +43,19 @@ impl Deployment {
         let shim = Shim::compile(&setup.scratch).await?;
         let mut machines = Vec::new();
         for number in 1..=count + 1 {
-            match Node::new(setup, &shim, number, variable)? {
+            match ClusterNode::new(setup, &shim, number, variable)? {
                 Ok(node) => machines.push(node),
-                Err(why) => return Ok(Err(why)),
+                Err(reason) => return Ok(Err(reason)),
             }
         }
         let mut deployment = Self {
             machines,
-            peaks: Peaks::default(),
+            peaks: PeakUsage::default(),
             outages: BTreeMap::new(),
             has_cold_values: false,
         };
         deployment.start_nodes(&deployment.all()).await?;
-        deployment.until_all_serve().await?;
+        deployment.wait_until_all_serving().await?;
         Ok(Ok(deployment))
     }
 
@@ -68,11 +68,11 @@ impl Deployment {
         (0..self.count()).collect()
     }
 
-    pub(super) fn all_but(&self, spared: &[usize]) -> Vec<usize> {
-        (0..self.count()).filter(|index| !spared.contains(index)).collect()
+    pub(super) fn all_except(&self, excluded: &[usize]) -> Vec<usize> {
+        (0..self.count()).filter(|index| !excluded.contains(index)).collect()
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = &Node> {
+    pub(super) fn members(&self) -> impl Iterator<Item = &ClusterNode> {
         self.machines.iter().take(self.count())
     }
 
@@ -81,11 +81,11 @@ impl Deployment {
         self.members().map(|node| node.client.clone()).collect()
     }
 
-    pub(super) fn node(&self, index: usize) -> anyhow::Result<&Node> {
+    pub(super) fn node(&self, index: usize) -> anyhow::Result<&ClusterNode> {
         self.machines.get(index).context("no such node")
     }
 
-    pub(super) fn node_mut(&mut self, index: usize) -> anyhow::Result<&mut Node> {
+    pub(super) fn node_mut(&mut self, index: usize) -> anyhow::Result<&mut ClusterNode> {
         self.machines.get_mut(index).context("no such node")
     }
 
@@ -96,7 +96,7 @@ impl Deployment {
             .iter()
             .skip(usize::from(index == self.count()))
             .take(self.count())
-            .map(Node::url)
+            .map(ClusterNode::url)
             .collect();
         self.node_mut(index)?.start(&urls.join(",")).await
     }
@@ -150,13 +150,13 @@ impl Deployment {
         .await
     }
 
-    pub(super) async fn until_serving(&self, index: usize) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_serving(&self, index: usize) -> anyhow::Result<()> {
         eventually("the node serves reads", async || self.node(index)?.check_serving().await).await
     }
 
-    pub(super) async fn until_all_serve(&self) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_all_serving(&self) -> anyhow::Result<()> {
         for index in self.all() {
-            self.until_serving(index).await?;
+            self.wait_until_serving(index).await?;
         }
         Ok(())
     }
@@ -177,13 +177,13 @@ impl Deployment {
     }
 
     /// Waits until each of these nodes takes a write, and notes how long the fault kept them from it.
-    pub(super) async fn writes_go_on(
+    pub(super) async fn wait_until_writable(
         &mut self,
-        at: &[usize],
-        fault: Fault,
+        nodes: &[usize],
+        fault: ClusterFault,
         since: Instant,
     ) -> anyhow::Result<()> {
-        for index in at {
+        for index in nodes {
             self.put(&[*index], "probe", &Bytes::from_static(b"on"))
                 .await
                 .context("writes do not go on")?;

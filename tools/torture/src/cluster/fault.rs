@@ -1,11 +1,12 @@
-//! `Fault`: the names of what can happen to a cluster, and how each may be combined with others. `inject` has the steps.
+//! `ClusterFault`: the names of what can happen to a cluster, and how each may be combined with
+//! others. `inject` has the steps.
 
 use std::fmt;
 
 use clap::ValueEnum;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(super) enum Fault {
+pub(super) enum ClusterFault {
     LeaderKilled,
     NodeKilled,
     /// As many nodes as the cluster can spare; writes must go on.
@@ -88,9 +89,9 @@ pub(super) enum Fault {
     LeaderSyncStalled,
 }
 
-impl Fault {
+impl ClusterFault {
     /// The faults that may overlap another one. They last for a moment, and start no process.
-    pub(super) const SECOND: [Self; 11] = [
+    pub(super) const SECONDARY: [Self; 11] = [
         Self::LeaderPaused,
         Self::NodePaused,
         Self::NodeDeaf,
@@ -110,13 +111,13 @@ impl Fault {
     }
 
     /// Whether it loses acknowledged writes by design. It comes before the load of its round, and loses only writes of its own.
-    pub(super) const fn needs_quiet(self) -> bool {
+    pub(super) const fn needs_idle_cluster(self) -> bool {
         matches!(self, Self::MajorityLost | Self::MajorityPutBack)
     }
 
     /// Whether a second fault would undo it, or excuse what it looks for.
-    pub(super) const fn comes_alone(self) -> bool {
-        self.needs_quiet()
+    pub(super) const fn is_exclusive(self) -> bool {
+        self.needs_idle_cluster()
             || matches!(
                 self,
                 Self::PowerCut
@@ -132,7 +133,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ClusterFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
     }

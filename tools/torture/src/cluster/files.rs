@@ -1,4 +1,5 @@
-//! `DataDir`: the files of a node, as an operator sees and mishandles them: sizes, images that are put back, flipped bytes.
+//! `NodeDataDir`: the files of a node, as an operator sees and mishandles them: sizes, images that
+//! are put back, flipped bytes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -13,9 +14,9 @@ use tokio::process::Command;
 const LOG_TAIL_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone)]
-pub(super) struct DataDir(pub(super) PathBuf);
+pub(super) struct NodeDataDir(pub(super) PathBuf);
 
-impl DataDir {
+impl NodeDataDir {
     /// The files of the Raft log, the oldest first.
     pub(super) fn log_files(&self) -> Vec<PathBuf> {
         let mut files = children(&self.0.join("raft"));
@@ -24,27 +25,27 @@ impl DataDir {
     }
 
     pub(super) fn log_bytes(&self) -> u64 {
-        bytes(&self.0.join("raft"))
+        disk_usage(&self.0.join("raft"))
     }
 
     /// All but what was set aside for the operator.
-    pub(super) fn bytes(&self) -> u64 {
-        bytes(&self.0).saturating_sub(bytes(&self.set_aside()))
+    pub(super) fn disk_usage(&self) -> u64 {
+        disk_usage(&self.0).saturating_sub(disk_usage(&self.quarantine_dir()))
     }
 
-    pub(super) fn set_aside(&self) -> PathBuf {
+    pub(super) fn quarantine_dir(&self) -> PathBuf {
         self.0.join("damaged")
     }
 
     /// The copies that the node sends or receives.
-    pub(super) fn copies(&self) -> Vec<PathBuf> {
+    pub(super) fn snapshots(&self) -> Vec<PathBuf> {
         children(&self.0.join("checkpoints"))
     }
 
     /// How many copies the node has installed: each is a database with the next number.
-    pub(super) fn copies_installed(&self) -> anyhow::Result<u32> {
+    pub(super) fn snapshots_installed(&self) -> anyhow::Result<u32> {
         let number = self
-            .database()?
+            .database_dir_name()?
             .strip_prefix("db-")
             .context("the name of a database")?
             .parse::<u32>()?;
@@ -61,28 +62,33 @@ impl DataDir {
     /// Copies the directory of a stopped node, in place of what is at `target`.
     pub(super) async fn copy_to(&self, target: &Self) -> anyhow::Result<()> {
         target.remove()?;
-        copy(&self.0, &target.0).await
+        copy_dir(&self.0, &target.0).await
     }
 
     /// Replaces the tables by those of an image, and leaves the log.
-    pub(super) async fn take_tables_of(&self, image: &Self) -> anyhow::Result<()> {
-        fs::remove_dir_all(self.0.join(self.database()?))?;
-        copy(&image.0.join(image.database()?), &self.0.join(self.database()?)).await
+    pub(super) async fn replace_database_from(&self, image: &Self) -> anyhow::Result<()> {
+        fs::remove_dir_all(self.0.join(self.database_dir_name()?))?;
+        copy_dir(&image.0.join(image.database_dir_name()?), &self.0.join(self.database_dir_name()?))
+            .await
     }
 
     /// Flips a byte near the end of the log.
-    pub(super) fn flip_in_log(&self, pick: usize) -> anyhow::Result<()> {
+    pub(super) fn flip_log_byte(&self, pick: usize) -> anyhow::Result<()> {
         let file = self.log_files().pop().context("no log")?;
         // The rest of the file is preallocated.
         let written = fs::read(&file)?
             .iter()
             .rposition(|byte| *byte != 0)
             .context("an empty file of the log")?;
-        flip(&file, (written - pick % written.clamp(1, LOG_TAIL_BYTES)) as u64)
+        flip_byte(&file, (written - pick % written.clamp(1, LOG_TAIL_BYTES)) as u64)
     }
 
     /// Flips a byte so far behind each occurrence of a text in the tables. There must be one.
-    pub(super) async fn flip_in_tables(&self, text: &str, behind: u64) -> anyhow::Result<()> {
+    pub(super) async fn flip_database_bytes(
+        &self,
+        text: &str,
+        distance: u64,
+    ) -> anyhow::Result<()> {
         let mut grep = Command::new("grep");
         grep.args([
             "-r",
@@ -95,19 +101,19 @@ impl DataDir {
             "--include=*.sst",
             text,
         ])
-        .arg(self.0.join(self.database()?));
+        .arg(self.0.join(self.database_dir_name()?));
         let found =
             String::from_utf8(grep.env("LC_ALL", "C").stdin(Stdio::null()).output().await?.stdout)?;
         for line in found.lines() {
             let mut parts = line.rsplitn(3, ':').skip(1);
             let (offset, file) = parts.next().zip(parts.next()).context("a line of grep")?;
-            flip(Path::new(file), offset.parse::<u64>()? + behind)?;
+            flip_byte(Path::new(file), offset.parse::<u64>()? + distance)?;
         }
         anyhow::ensure!(!found.is_empty(), "{text:?} is in no table");
         Ok(())
     }
 
-    fn database(&self) -> anyhow::Result<String> {
+    fn database_dir_name(&self) -> anyhow::Result<String> {
         Ok(fs::read_to_string(self.0.join("CURRENT"))?
             .lines()
             .next()
@@ -124,15 +130,17 @@ fn children(dir: &Path) -> Vec<PathBuf> {
     children
 }
 
-fn bytes(path: &Path) -> u64 {
+fn disk_usage(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => children(path).iter().map(|child| bytes(child)).sum(),
+        Ok(metadata) if metadata.is_dir() => {
+            children(path).iter().map(|child| disk_usage(child)).sum()
+        }
         Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
     }
 }
 
-async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+async fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     let output =
         Command::new("cp").arg("-a").args([from, to]).stdin(Stdio::null()).output().await?;
     anyhow::ensure!(
@@ -144,7 +152,7 @@ async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(rustix::fs::syncfs(File::open(to)?)?)
 }
 
-fn flip(path: &Path, offset: u64) -> anyhow::Result<()> {
+fn flip_byte(path: &Path, offset: u64) -> anyhow::Result<()> {
     let (file, mut byte) = (File::options().read(true).write(true).open(path)?, [0]);
     file.read_exact_at(&mut byte, offset)?;
     Ok(file.write_all_at(&byte.map(|byte| byte ^ 0x10), offset)?)

@@ -8,24 +8,24 @@ mod fault;
 mod files;
 mod inject;
 mod limits;
-mod listeners;
 pub(crate) mod mutants;
 mod node;
 mod operator;
-mod pace;
-mod patience;
 mod plan;
+mod rate;
+mod retry;
 mod rounds;
+mod watchers;
 
 use clap::Args;
 
-use self::deployment::Deployment;
-use self::failovers::End;
-use self::fault::Fault;
-use self::pace::Pace;
-use self::rounds::Run;
+use self::deployment::ClusterDeployment;
+use self::failovers::LeaderExit;
+use self::fault::ClusterFault;
+use self::rate::RequestRate;
+use self::rounds::ClusterRun;
 use crate::setup::Setup;
-use crate::summary::{Summary, not_run, say};
+use crate::summary::{Summary, not_run, print_line};
 
 /// Options of `cluster`.
 #[derive(Debug, Args)]
@@ -41,7 +41,7 @@ pub(crate) struct Options {
     seed: Option<u64>,
     /// Inject these faults only, one at a time; with commas between.
     #[arg(long, value_delimiter = ',')]
-    faults: Vec<Fault>,
+    faults: Vec<ClusterFault>,
     /// Requests a second of all clients together, at most. A low rate lets several runs share a machine.
     #[arg(long, default_value_t = 2_000)]
     rate: u32,
@@ -57,7 +57,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary) {
-    let mut deployment = match Deployment::start(
+    let mut deployment = match ClusterDeployment::start(
         setup,
         options.nodes,
         ("KVSTORE_ELECTION_TIMEOUT_MS", &options.election_timeout_ms.to_string()),
@@ -65,31 +65,34 @@ pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary)
     .await
     {
         Ok(Ok(deployment)) => deployment,
-        Ok(Err(why)) => return summary.add("cluster", not_run(why)),
+        Ok(Err(reason)) => return summary.add("cluster", not_run(reason)),
         Err(error) => return summary.add("cluster", Err(error)),
     };
-    let pace = Pace(options.rate);
+    let rate = RequestRate(options.rate);
     if options.failovers > 0 {
         summary.add(
             "leader killed",
-            failovers::run(&mut deployment, options.failovers, End::Killed, pace).await,
+            failovers::run(&mut deployment, options.failovers, LeaderExit::Killed, rate).await,
         );
     }
     if options.handovers > 0 {
         summary.add(
             "leader stopped",
-            failovers::run(&mut deployment, options.handovers, End::Stopped, pace).await,
+            failovers::run(&mut deployment, options.handovers, LeaderExit::Stopped, rate).await,
         );
     }
     if options.rounds > 0 && !summary.has_failed() {
         let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
-        say(&format!("cluster: --nodes {} --seed {seed} --rate {}", options.nodes, options.rate));
-        let played = async {
-            Ok(Run::new(deployment, pace, setup.scratch.clone())
+        print_line(&format!(
+            "cluster: --nodes {} --seed {seed} --rate {}",
+            options.nodes, options.rate
+        ));
+        let result = async {
+            Ok(ClusterRun::new(deployment, rate, setup.scratch.clone())
                 .await?
-                .play(plan::steps(seed, &options.faults), options.rounds)
+                .run_rounds(plan::steps(seed, &options.faults), options.rounds)
                 .await)
         };
-        summary.add("cluster", played.await);
+        summary.add("cluster", result.await);
     }
 }

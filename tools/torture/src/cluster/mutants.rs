@@ -6,13 +6,13 @@ use std::time::Instant;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use super::deployment::Deployment;
-use super::fault::Fault::{self, *};
-use super::pace::Pace;
+use super::deployment::ClusterDeployment;
+use super::fault::ClusterFault::{self, *};
 use super::plan;
-use super::rounds::Run;
+use super::rate::RequestRate;
+use super::rounds::ClusterRun;
 use crate::setup::Setup;
-use crate::summary::{Report, not_run, say};
+use crate::summary::{TestReport, not_run, print_line};
 
 /// Options of `cluster-mutants`.
 #[derive(Debug, Args)]
@@ -35,12 +35,16 @@ struct Mutant {
     /// What is wrong with it is said where `crates/embedded/src/mutant.rs` is asked for this name.
     name: &'static str,
     /// The faults under which it shows.
-    faults: &'static [Fault],
+    faults: &'static [ClusterFault],
     /// A part of the finding, so that a run that fails for another reason does not count. Empty where it shows in many ways.
     symptom: &'static str,
 }
 
-const fn mutant(name: &'static str, faults: &'static [Fault], symptom: &'static str) -> Mutant {
+const fn mutant(
+    name: &'static str,
+    faults: &'static [ClusterFault],
+    symptom: &'static str,
+) -> Mutant {
     Mutant { name, faults, symptom }
 }
 
@@ -67,35 +71,37 @@ const MUTANTS: [Mutant; 20] = [
     mutant("gathers-unsynced-entries", &[LeaderSyncStalled], "MiB of memory"),
 ];
 
-pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Report> {
+pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<TestReport> {
     let (mut missed, mut caught) = (Vec::new(), Vec::new());
-    let is_wanted = |mutant: &&Mutant| {
+    let is_selected = |mutant: &&Mutant| {
         options.mutants.is_empty() || options.mutants.iter().any(|name| name == mutant.name)
     };
-    for Mutant { name, faults, symptom } in MUTANTS.iter().filter(is_wanted) {
-        let began = Instant::now();
+    for Mutant { name, faults, symptom } in MUTANTS.iter().filter(is_selected) {
+        let started_at = Instant::now();
         let setup = Setup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
         std::fs::create_dir(&setup.scratch)?;
-        let deployment = match Deployment::start(&setup, 3, ("KVSTORE_MUTANT", name)).await? {
+        let deployment = match ClusterDeployment::start(&setup, 3, ("KVSTORE_MUTANT", name)).await?
+        {
             Ok(deployment) => deployment,
-            Err(why) => return not_run(why),
+            Err(reason) => return not_run(reason),
         };
-        let run = Run::new(deployment, Pace(options.rate), setup.scratch.clone()).await?;
-        let Report::Broken(findings) =
-            run.play(plan::steps(options.seed, faults), options.rounds).await
+        let run =
+            ClusterRun::new(deployment, RequestRate(options.rate), setup.scratch.clone()).await?;
+        let TestReport::Failed(violations) =
+            run.run_rounds(plan::steps(options.seed, faults), options.rounds).await
         else {
             missed.push(format!("{name} was not caught in {} rounds", options.rounds));
             continue;
         };
-        let seconds = began.elapsed().as_secs();
-        match findings.iter().find(|finding| finding.contains(symptom)) {
-            Some(finding) => {
-                say(&format!("{name}: caught after {seconds} s: {finding}"));
+        let seconds = started_at.elapsed().as_secs();
+        match violations.iter().find(|violation| violation.contains(symptom)) {
+            Some(violation) => {
+                print_line(&format!("{name}: caught after {seconds} s: {violation}"));
                 caught.push(format!("{name} after {seconds} s"));
                 std::fs::remove_dir_all(&setup.scratch).ok();
             }
-            None => missed.push(format!("{name} failed, but not by {symptom:?}: {findings:?}")),
+            None => missed.push(format!("{name} failed, but not by {symptom:?}: {violations:?}")),
         }
     }
-    Ok(Report::of(missed, format!("caught: {}", caught.join(", "))))
+    Ok(TestReport::new(missed, format!("caught: {}", caught.join(", "))))
 }

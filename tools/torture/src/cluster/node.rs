@@ -1,5 +1,6 @@
-//! `Node`: one machine of a cluster: a server, a disk that can lose its power, and a proxy through which the other nodes reach it. Clients
-//! bypass the proxy, so a new proxy is a new address for the nodes alone.
+//! `ClusterNode`: one machine of a cluster: a server, a disk that can lose its power, and a proxy
+//! through which the other nodes reach it. Clients bypass the proxy, so a new proxy is a new
+//! address for the nodes alone.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,8 +12,8 @@ use anyhow::Context as _;
 use kvstore_client::{Client, Retries};
 use kvstore_testkit::{Launch, Proxy, Signal};
 
-use super::files::DataDir;
-use crate::mount::Disk;
+use super::files::NodeDataDir;
+use crate::mount::LoopDisk;
 use crate::server::Server;
 use crate::setup::Setup;
 use crate::shim::Shim;
@@ -23,9 +24,9 @@ const DISK_MIB: u64 = 1_024;
 pub(super) const MEMORY_MIB: u64 = 64;
 
 /// The time-out of the requests that look at a node, which may be paused.
-const PROBE_MAX: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct Node {
+pub(super) struct ClusterNode {
     pub(super) name: String,
     pub(super) launch: Launch,
     /// `None` while the node is down.
@@ -33,29 +34,29 @@ pub(super) struct Node {
     pub(super) client: Client,
     /// A client that gives up early.
     pub(super) probe: Client,
-    pub(super) links: Arc<Proxy>,
+    pub(super) proxy: Arc<Proxy>,
     /// The address that its own connections come from.
     pub(super) source: IpAddr,
-    pub(super) syncs: Syncs,
-    pub(super) clock: WallClock,
-    pub(super) files: DataDir,
+    pub(super) syncs: SyncControl,
+    pub(super) clock: ClockControl,
+    pub(super) files: NodeDataDir,
     /// A place for an image of its files.
-    pub(super) image: DataDir,
+    pub(super) image: NodeDataDir,
     /// The output of the last start, and that of all before it.
     log: PathBuf,
     earlier_log: PathBuf,
-    pub(super) disk: Disk,
+    pub(super) disk: LoopDisk,
 }
 
 /// The trigger file of the shim, which decides what becomes of the syncs of a node's log.
 #[derive(Debug, Clone)]
-pub(super) struct Syncs(PathBuf);
+pub(super) struct SyncControl(PathBuf);
 
 /// The file from which the shim reads the error of a node's system clock.
 #[derive(Debug, Clone)]
-pub(super) struct WallClock(PathBuf);
+pub(super) struct ClockControl(PathBuf);
 
-impl Node {
+impl ClusterNode {
     /// A node that does not run yet, with one additional environment variable. The inner error is the reason why this machine can't have one.
     pub(super) fn new(
         setup: &Setup,
@@ -64,14 +65,14 @@ impl Node {
         variable: (&'static str, &str),
     ) -> anyhow::Result<Result<Self, String>> {
         let name = format!("node-{number}");
-        let disk = match Disk::mounted(&setup.scratch, &name, DISK_MIB)? {
+        let disk = match LoopDisk::mounted(&setup.scratch, &name, DISK_MIB)? {
             Ok(disk) => disk,
-            Err(why) => return Ok(Err(why)),
+            Err(reason) => return Ok(Err(reason)),
         };
         let (mut launch, trigger) = shim.launch(setup, &name)?;
         let source = IpAddr::from(Ipv4Addr::new(127, 0, 1, number));
         launch.data_dir = disk.path.join("data");
-        let clock = WallClock(trigger.with_extension("clock"));
+        let clock = ClockControl(trigger.with_extension("clock"));
         launch.environment.extend([
             ("TORTURE_CLOCK", clock.0.clone().into()),
             ("TORTURE_SOURCE", source.to_string().into()),
@@ -85,14 +86,14 @@ impl Node {
         Ok(Ok(Self {
             server: None,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
-            probe: Client::with_timeout(&launch.url(), None, PROBE_MAX)?
+            probe: Client::with_timeout(&launch.url(), None, PROBE_TIMEOUT)?
                 .with_retries(Retries::KeyedWrites),
-            links: Arc::new(Proxy::start(launch.port())?),
+            proxy: Arc::new(Proxy::start(launch.port())?),
             source,
-            syncs: Syncs(trigger),
+            syncs: SyncControl(trigger),
             clock,
-            files: DataDir(launch.data_dir.clone()),
-            image: DataDir(setup.scratch.join(format!("{name}.image"))),
+            files: NodeDataDir(launch.data_dir.clone()),
+            image: NodeDataDir(setup.scratch.join(format!("{name}.image"))),
             log: setup.scratch.join(format!("{name}.log")),
             earlier_log: setup.scratch.join(format!("{name}.earlier.log")),
             name,
@@ -103,12 +104,12 @@ impl Node {
 
     /// Where the other nodes reach it.
     pub(super) fn url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.links.port())
+        format!("http://127.0.0.1:{}", self.proxy.port())
     }
 
     pub(super) fn move_to_new_address(&mut self) -> anyhow::Result<()> {
-        self.links.refuse();
-        self.links = Arc::new(Proxy::start(self.launch.port())?);
+        self.proxy.refuse();
+        self.proxy = Arc::new(Proxy::start(self.launch.port())?);
         Ok(())
     }
 
@@ -205,9 +206,9 @@ impl Node {
     }
 }
 
-impl Syncs {
-    pub(super) fn delay(&self, each: Duration) -> std::io::Result<()> {
-        std::fs::write(&self.0, format!("slow {}", each.as_millis()))
+impl SyncControl {
+    pub(super) fn delay(&self, per_sync: Duration) -> std::io::Result<()> {
+        std::fs::write(&self.0, format!("slow {}", per_sync.as_millis()))
     }
 
     pub(super) fn stall(&self) -> std::io::Result<()> {
@@ -224,7 +225,7 @@ impl Syncs {
     }
 }
 
-impl WallClock {
+impl ClockControl {
     pub(super) fn shift(&self, seconds: i64) -> std::io::Result<()> {
         std::fs::write(&self.0, seconds.to_string())
     }

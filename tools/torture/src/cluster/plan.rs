@@ -9,53 +9,54 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 
-use super::fault::Fault;
+use super::fault::ClusterFault;
 
 /// About half of the faults outlast the default election timeout.
-const LENGTH_MS: std::ops::Range<u64> = 100..3_500;
+const DURATION_MS: std::ops::Range<u64> = 100..3_500;
 const DELAY_MS: std::ops::Range<u64> = 0..600;
 
 /// The share of the faults that get a second one, of those that may.
-const OVERLAPPED: f64 = 0.4;
+const OVERLAP_PROBABILITY: f64 = 0.4;
 
 /// One fault, or two at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Step {
-    pub(super) first: Draw,
-    pub(super) second: Option<Draw>,
+pub(super) struct FaultStep {
+    pub(super) first: FaultParams,
+    pub(super) second: Option<FaultParams>,
 }
 
 /// A fault with its random choices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Draw {
-    pub(super) fault: Fault,
-    pub(super) length: Duration,
+pub(super) struct FaultParams {
+    pub(super) fault: ClusterFault,
+    pub(super) duration: Duration,
     /// The wait before a second fault, or before a kill that interrupts a command.
     pub(super) delay: Duration,
     /// Chooses between two forms of the fault.
-    pub(super) coin: bool,
+    pub(super) coin_flip: bool,
     /// Chooses a node, or a byte.
-    pub(super) pick: usize,
+    pub(super) selector: usize,
 }
 
 /// The endless steps of a seed: a deck is shuffled, dealt, and shuffled again. It holds the `named` faults, each alone; without any, all
 /// heavy faults once and the others twice.
-pub(super) fn steps(seed: u64, named: &[Fault]) -> impl Iterator<Item = Step> + use<> {
-    let mut random = StdRng::seed_from_u64(seed);
-    let (all, overlaps) = (Fault::value_variants().iter().copied(), named.is_empty());
+pub(super) fn steps(seed: u64, named: &[ClusterFault]) -> impl Iterator<Item = FaultStep> + use<> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let (all, overlaps) = (ClusterFault::value_variants().iter().copied(), named.is_empty());
     let mut deck = if overlaps {
         all.clone().chain(all.filter(|fault| !fault.is_heavy())).collect()
     } else {
         named.to_vec()
     };
     let deal = move || {
-        deck.shuffle(&mut random);
-        let step = |fault: &Fault| {
-            let has_second = overlaps && !fault.comes_alone() && random.random_bool(OVERLAPPED);
-            let second = Fault::SECOND.choose(&mut random).filter(|_| has_second);
-            Step {
-                first: Draw::new(*fault, &mut random),
-                second: second.map(|second| Draw::new(*second, &mut random)),
+        deck.shuffle(&mut rng);
+        let step = |fault: &ClusterFault| {
+            let has_second =
+                overlaps && !fault.is_exclusive() && rng.random_bool(OVERLAP_PROBABILITY);
+            let second = ClusterFault::SECONDARY.choose(&mut rng).filter(|_| has_second);
+            FaultStep {
+                first: FaultParams::new(*fault, &mut rng),
+                second: second.map(|second| FaultParams::new(*second, &mut rng)),
             }
         };
         deck.iter().map(step).collect::<Vec<_>>()
@@ -63,31 +64,38 @@ pub(super) fn steps(seed: u64, named: &[Fault]) -> impl Iterator<Item = Step> + 
     std::iter::repeat_with(deal).flatten()
 }
 
-impl Draw {
-    fn new(fault: Fault, random: &mut StdRng) -> Self {
-        let [length, delay] =
-            [LENGTH_MS, DELAY_MS].map(|range| Duration::from_millis(random.random_range(range)));
-        Self { fault, length, delay, coin: random.random(), pick: random.random_range(0..1 << 30) }
+impl FaultParams {
+    fn new(fault: ClusterFault, rng: &mut StdRng) -> Self {
+        let [duration, delay] =
+            [DURATION_MS, DELAY_MS].map(|range| Duration::from_millis(rng.random_range(range)));
+        Self {
+            fault,
+            duration,
+            delay,
+            coin_flip: rng.random(),
+            selector: rng.random_range(0..1 << 30),
+        }
     }
 
     /// An error of ten minutes to two days, in either direction.
-    pub(super) fn clock_error_seconds(&self) -> i64 {
-        let seconds = [600, 3_600, 172_800].get(self.pick / 16 % 3).copied().unwrap_or_default();
-        if self.coin { seconds } else { -seconds }
+    pub(super) fn clock_offset_seconds(&self) -> i64 {
+        let seconds =
+            [600, 3_600, 172_800].get(self.selector / 16 % 3).copied().unwrap_or_default();
+        if self.coin_flip { seconds } else { -seconds }
     }
 
     /// Any of `count` nodes.
     pub(super) const fn node(&self, count: usize) -> usize {
-        self.pick % count
+        self.selector % count
     }
 
     /// Any of `count` nodes but one.
-    pub(super) const fn node_but(&self, spared: usize, count: usize) -> usize {
-        (spared + 1 + self.pick % (count - 1)) % count
+    pub(super) const fn node_except(&self, excluded: usize, count: usize) -> usize {
+        (excluded + 1 + self.selector % (count - 1)) % count
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for FaultStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.second {
             Some(second) => write!(f, "{} with {}", self.first.fault, second.fault),
@@ -100,32 +108,32 @@ impl fmt::Display for Step {
 mod tests {
     use super::*;
 
-    fn plan(seed: u64, named: &[Fault]) -> Vec<Step> {
-        steps(seed, named).take(2 * Fault::value_variants().len()).collect()
+    fn plan(seed: u64, named: &[ClusterFault]) -> Vec<FaultStep> {
+        steps(seed, named).take(2 * ClusterFault::value_variants().len()).collect()
     }
 
     #[test]
-    fn a_seed_repeats_its_plan_and_no_other() {
+    fn seed_determines_the_plan() {
         assert_eq!(plan(7, &[]), plan(7, &[]));
         assert_ne!(plan(7, &[]), plan(8, &[]));
     }
 
     #[test]
-    fn a_plan_has_every_fault_and_some_at_once() {
+    fn plan_includes_every_fault_and_some_overlaps() {
         let plan = plan(7, &[]);
-        for fault in Fault::value_variants() {
+        for fault in ClusterFault::value_variants() {
             assert!(plan.iter().any(|step| step.first.fault == *fault), "{fault} is missing");
         }
         assert!(plan.iter().any(|step| step.second.is_some()));
-        assert!(plan.iter().all(|step| step.second.is_none() || !step.first.fault.comes_alone()));
+        assert!(plan.iter().all(|step| step.second.is_none() || !step.first.fault.is_exclusive()));
     }
 
     #[test]
-    fn named_faults_come_alone() {
+    fn named_faults_never_overlap() {
         assert!(
-            plan(7, &[Fault::DiskFull])
+            plan(7, &[ClusterFault::DiskFull])
                 .iter()
-                .all(|step| step.first.fault == Fault::DiskFull && step.second.is_none())
+                .all(|step| step.first.fault == ClusterFault::DiskFull && step.second.is_none())
         );
     }
 }

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::linear::{Answer, Call, Condition};
+use crate::linear::{Call, Condition, OperationOutcome};
 
 /// Chooses the operations of one task.
-pub(super) struct Chooser {
-    random: SmallRng,
+pub(super) struct OperationGenerator {
+    rng: SmallRng,
     /// The last revision of each key that this task has seen, or `None` if the key was absent.
-    known: Vec<Option<u64>>,
+    known_revisions: Vec<Option<u64>>,
     /// The next renewal of the lease, for the task that holds it.
-    renewal: Option<Instant>,
+    next_renewal: Option<Instant>,
 }
 
 /// The TTL of the lease, which is the shortest that the server accepts.
@@ -26,77 +26,83 @@ pub(super) const LEASE_SECONDS: u64 = 1;
 const LEASE_TTL_MIN: Duration = Duration::from_millis(LEASE_SECONDS * 1_000 - 50);
 
 /// The renewal interval, chosen so that some renewals are in flight when the lease expires.
-const RENEWED_AFTER_MS: std::ops::Range<u64> =
+const RENEWAL_INTERVAL_MS: std::ops::Range<u64> =
     LEASE_SECONDS * 1_000 - 10..LEASE_SECONDS * 1_000 + 2;
 
 /// The minimum back-off after a failure, so that a restarted server is not flooded.
-const AFTER_FAILURE: Duration = Duration::from_millis(10);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(10);
 
-impl Chooser {
+impl OperationGenerator {
     /// Task 0 holds the lease.
-    pub(super) fn new(keys: usize, task: u32) -> Chooser {
-        let renewal = (task == 0).then(Instant::now);
-        Chooser { random: SmallRng::from_os_rng(), known: vec![None; keys], renewal }
+    pub(super) fn new(keys: usize, task: u32) -> OperationGenerator {
+        let next_renewal = (task == 0).then(Instant::now);
+        OperationGenerator {
+            rng: SmallRng::from_os_rng(),
+            known_revisions: vec![None; keys],
+            next_renewal,
+        }
     }
 
     /// Returns the index of a key, and an operation on it. `value` returns a new unique value.
     pub(super) fn choose(&mut self, value: impl FnOnce() -> u64) -> (usize, Call) {
-        let lease = self.known.len().saturating_sub(1);
-        let must_renew = self.renewal.is_some_and(|renewal| Instant::now() >= renewal);
-        let key = if must_renew { lease } else { self.below(self.known.len()) };
-        let known = self.known.get(key).copied().flatten();
-        let holds = known.map_or(Condition::Absent, Condition::Revision);
+        let lease = self.known_revisions.len().saturating_sub(1);
+        let must_renew =
+            self.next_renewal.is_some_and(|next_renewal| Instant::now() >= next_renewal);
+        let key = if must_renew { lease } else { self.random_index(self.known_revisions.len()) };
+        let known_revision = self.known_revisions.get(key).copied().flatten();
+        let unchanged = known_revision.map_or(Condition::Absent, Condition::Revision);
         if must_renew {
-            self.renewal = Some(
-                Instant::now() + Duration::from_millis(self.random.random_range(RENEWED_AFTER_MS)),
+            self.next_renewal = Some(
+                Instant::now() + Duration::from_millis(self.rng.random_range(RENEWAL_INTERVAL_MS)),
             );
             let ttl = u64::try_from(LEASE_TTL_MIN.as_nanos()).ok();
-            return (key, Call::Put { value: value(), condition: Some(holds), ttl });
+            return (key, Call::Put { value: value(), condition: Some(unchanged), ttl });
         }
-        if key == lease || self.renewal.is_some() {
+        if key == lease || self.next_renewal.is_some() {
             return (key, Call::Get);
         }
-        let call = match self.random.random_range(0..100) {
+        let call = match self.rng.random_range(0..100) {
             0..40 => Call::Get,
-            40..45 => Call::Check { condition: holds },
+            40..45 => Call::Check { condition: unchanged },
             45..60 => Call::Put { value: value(), condition: None, ttl: None },
-            60..85 => Call::Put { value: value(), condition: Some(holds), ttl: None },
+            60..85 => Call::Put { value: value(), condition: Some(unchanged), ttl: None },
             85..88 => Call::Put { value: value(), condition: Some(Condition::Absent), ttl: None },
             88..90 => Call::Put { value: value(), condition: Some(Condition::Present), ttl: None },
             90..96 => Call::Delete { condition: None },
-            _ => Call::Delete { condition: known.map(Condition::Revision) },
+            _ => Call::Delete { condition: known_revision.map(Condition::Revision) },
         };
         (key, call)
     }
 
     /// Updates the known state of a key from a response.
-    pub(super) fn learn(&mut self, key: usize, answer: Answer) {
-        let is_lease = key + 1 == self.known.len();
-        let Some(known) = self.known.get_mut(key) else {
+    pub(super) fn observe(&mut self, key: usize, outcome: OperationOutcome) {
+        let is_lease = key + 1 == self.known_revisions.len();
+        let Some(known_revision) = self.known_revisions.get_mut(key) else {
             return;
         };
-        match answer {
-            Answer::Found { revision, .. } | Answer::Stored { revision, .. } => {
-                *known = Some(revision)
-            }
-            Answer::Refused { current } => *known = current,
-            Answer::Absent | Answer::Deleted => *known = None,
-            Answer::Unknown | Answer::NotApplied | Answer::Held => {}
+        match outcome {
+            OperationOutcome::Found { revision, .. }
+            | OperationOutcome::Stored { revision, .. } => *known_revision = Some(revision),
+            OperationOutcome::PreconditionFailed { current } => *known_revision = current,
+            OperationOutcome::NotFound | OperationOutcome::Deleted => *known_revision = None,
+            OperationOutcome::Unknown
+            | OperationOutcome::NotApplied
+            | OperationOutcome::CheckPassed => {}
         }
-        if is_lease && known.is_none() {
+        if is_lease && known_revision.is_none() {
             // The lease has expired: acquire it again at once.
-            self.renewal = self.renewal.map(|_| Instant::now());
+            self.next_renewal = self.next_renewal.map(|_| Instant::now());
         }
     }
 
-    pub(super) fn below(&mut self, count: usize) -> usize {
-        self.random.random_range(0..count.max(1))
+    pub(super) fn random_index(&mut self, count: usize) -> usize {
+        self.rng.random_range(0..count.max(1))
     }
 
-    pub(super) fn pause(&mut self, longest: Duration, answer: Answer) -> Duration {
-        let pause = longest.mul_f64(self.random.random());
-        if matches!(answer, Answer::Unknown | Answer::NotApplied) {
-            pause.max(AFTER_FAILURE)
+    pub(super) fn pause(&mut self, longest: Duration, outcome: OperationOutcome) -> Duration {
+        let pause = longest.mul_f64(self.rng.random());
+        if matches!(outcome, OperationOutcome::Unknown | OperationOutcome::NotApplied) {
+            pause.max(FAILURE_BACKOFF)
         } else {
             pause
         }

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use crate::linear;
 use crate::server::Server;
 use crate::setup::Setup;
-use crate::summary::{Report, say};
-pub(crate) use record::Plan;
+use crate::summary::{TestReport, print_line};
+pub(crate) use record::RecordingPlan;
 pub(crate) use recorder::Recording;
-pub(crate) use verdict::{Coverage, Span, Tally};
+pub(crate) use verdict::{Coverage, FaultSpan, HistoryStats};
 
 /// Concurrent tasks and their keys. There are few keys, so that operations conflict.
 const TASKS: u32 = 12;
@@ -31,23 +31,23 @@ const PAUSE_MAX: Duration = Duration::from_millis(4);
 
 /// The number of faults of each kind in a history.
 const KILLS: usize = 3;
-const STOPS: usize = 3;
+const PAUSES: usize = 3;
 
 /// The time between two faults.
-const BETWEEN_MS: std::ops::Range<u64> = 300..1_200;
+const FAULT_INTERVAL_MS: std::ops::Range<u64> = 300..1_200;
 
 /// The length of a pause. It is shorter than the time-out of a request, so that requests survive it.
-const STOPPED_MS: std::ops::Range<u64> = 100..1_500;
+const PAUSED_MS: std::ops::Range<u64> = 100..1_500;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 1_000, during_faults: 100 };
 
 /// The number of histories between two progress messages.
 const PROGRESS_EVERY: u32 = 10;
 
-pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<Report> {
-    let mut faults = Vec::new();
-    detect_split_brain(setup, &mut faults).await?;
-    let mut tally = Tally::default();
+pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<TestReport> {
+    let mut violations = Vec::new();
+    detect_split_brain(setup, &mut violations).await?;
+    let mut stats = HistoryStats::default();
     let launch = setup.launch("histories")?;
     let mut server = Server::start(&launch).await?;
     for history in 1..=histories {
@@ -55,86 +55,86 @@ pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<Report>
         let recording = Recording::start(plan);
         let from = recording.now();
         server = inject_faults(&launch, server).await?;
-        let span = Span { from, to: recording.now() };
-        let record = recording.end().await;
-        tally.add(record.judge(
+        let span = FaultSpan { from, to: recording.now() };
+        let record = recording.finish().await;
+        stats.add(record.verify(
             &[span],
             COVERAGE_MIN,
             &setup.scratch.join(format!("history-{history}.txt")),
-            &mut faults,
+            &mut violations,
         ));
-        if !faults.is_empty() {
+        if !violations.is_empty() {
             break;
         }
         if history % PROGRESS_EVERY == 0 {
-            say(&format!("histories: {history} of {histories}"));
+            print_line(&format!("histories: {history} of {histories}"));
         }
     }
     server.stop().await?;
-    let counted = format!(
-        "{}; in each {KILLS} kills and {STOPS} pauses; all are linearizable; the split brain of the self-test was detected",
-        tally.text()
+    let summary = format!(
+        "{}; in each {KILLS} kills and {PAUSES} pauses; all are linearizable; the split brain of the self-test was detected",
+        stats.summary()
     );
-    Ok(Report::of(faults, counted))
+    Ok(TestReport::new(violations, summary))
 }
 
 /// A plan with new keys, which no other history uses, in this run or another one.
-pub(crate) fn plan(clients: Vec<Client>, history: u32) -> anyhow::Result<Plan> {
-    let run: u32 = rand::random();
+pub(crate) fn plan(clients: Vec<Client>, history: u32) -> anyhow::Result<RecordingPlan> {
+    let run_id: u32 = rand::random();
     let keys = (0..KEYS)
-        .map(|key| Key::new(&format!("history-{run:08x}-{history}/key-{key}")))
+        .map(|key| Key::new(&format!("history-{run_id:08x}-{history}/key-{key}")))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(Plan { clients, keys, tasks: TASKS, pause_max: PAUSE_MAX })
+    Ok(RecordingPlan { clients, keys, tasks: TASKS, pause_max: PAUSE_MAX })
 }
 
 /// Kills and pauses the server in a random order, with time between the faults.
 async fn inject_faults(launch: &Launch, mut server: Server) -> anyhow::Result<Server> {
-    let (mut kills, mut stops) = (KILLS, STOPS);
-    while kills + stops > 0 {
-        tokio::time::sleep(random(BETWEEN_MS)).await;
-        if rand::rng().random_range(0..kills + stops) < kills {
+    let (mut kills, mut pauses) = (KILLS, PAUSES);
+    while kills + pauses > 0 {
+        tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
+        if rand::rng().random_range(0..kills + pauses) < kills {
             kills -= 1;
             server.kill().await?;
             server = Server::start(launch).await?;
         } else {
-            stops -= 1;
+            pauses -= 1;
             server.process.signal(Signal::STOP)?;
-            tokio::time::sleep(random(STOPPED_MS)).await;
+            tokio::time::sleep(random_duration(PAUSED_MS)).await;
             server.process.signal(Signal::CONT)?;
         }
     }
-    tokio::time::sleep(random(BETWEEN_MS)).await;
+    tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
     Ok(server)
 }
 
 /// A random duration within this range of milliseconds.
-pub(crate) fn random(milliseconds: std::ops::Range<u64>) -> Duration {
+pub(crate) fn random_duration(milliseconds: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(rand::rng().random_range(milliseconds))
 }
 
 /// The number of operations after which two stores must have contradicted each other, and the time-out for them.
 const SPLIT_BRAIN_OPERATIONS: usize = 400;
-const SPLIT_BRAIN_MAX: Duration = Duration::from_secs(20);
+const SPLIT_BRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A self-test of the checker: it must reject a history in which clients use two separate stores as if they were one.
-async fn detect_split_brain(setup: &Setup, faults: &mut Vec<String>) -> anyhow::Result<()> {
+async fn detect_split_brain(setup: &Setup, violations: &mut Vec<String>) -> anyhow::Result<()> {
     let mut servers = Vec::new();
     for name in ["apart-1", "apart-2"] {
         servers.push(Server::start(&setup.launch(name)?).await?);
     }
     let recording =
         Recording::start(plan(servers.iter().map(|server| server.client.clone()).collect(), 0)?);
-    let deadline = Instant::now() + SPLIT_BRAIN_MAX;
-    while recording.answered() < SPLIT_BRAIN_OPERATIONS {
+    let deadline = Instant::now() + SPLIT_BRAIN_TIMEOUT;
+    while recording.completed() < SPLIT_BRAIN_OPERATIONS {
         anyhow::ensure!(
             Instant::now() < deadline,
-            "two servers answered {} requests in {SPLIT_BRAIN_MAX:?}",
-            recording.answered()
+            "two servers answered {} requests in {SPLIT_BRAIN_TIMEOUT:?}",
+            recording.completed()
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    if linear::check(&recording.end().await.operations).is_empty() {
-        faults.push(
+    if linear::check(&recording.finish().await.operations).is_empty() {
+        violations.push(
             "the checker accepted a split brain (two separate stores): the checker is broken"
                 .to_owned(),
         );

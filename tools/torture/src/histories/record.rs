@@ -12,7 +12,7 @@ use crate::linear::Operation;
 
 /// The nodes, keys and tasks of a recording.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct RecordingPlan {
     /// One client per node. Each request goes to a random node.
     pub(crate) clients: Vec<Client>,
     pub(crate) keys: Vec<Key>,
@@ -23,26 +23,26 @@ pub(crate) struct Plan {
 
 /// A recorded history.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
+pub(crate) struct RecordedHistory {
     pub(crate) operations: Vec<Operation>,
     /// Responses that are wrong by themselves, regardless of other operations.
     pub(crate) invalid: Vec<String>,
 }
 
-pub(super) struct Shared {
-    pub(super) plan: Plan,
-    pub(super) began: Instant,
-    pub(super) ended: AtomicBool,
-    pub(super) values: AtomicU64,
-    pub(super) record: Mutex<Record>,
+pub(super) struct RecordingState {
+    pub(super) plan: RecordingPlan,
+    pub(super) started_at: Instant,
+    pub(super) stopped: AtomicBool,
+    pub(super) last_value: AtomicU64,
+    pub(super) record: Mutex<RecordedHistory>,
 }
 
-impl Shared {
+impl RecordingState {
     pub(super) fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn invalid(&self, what: String) {
-        self.record.lock().invalid.push(what);
+    pub(super) fn report_invalid(&self, description: String) {
+        self.record.lock().invalid.push(description);
     }
 }

@@ -9,34 +9,34 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::choose::Chooser;
-use super::record::{Plan, Record, Shared};
+use super::choose::OperationGenerator;
+use super::record::{RecordedHistory, RecordingPlan, RecordingState};
 use super::send::send;
-use crate::linear::{Answer, Operation};
+use crate::linear::{Operation, OperationOutcome};
 
 /// A running recording. Its tasks are aborted when it is dropped.
 pub(crate) struct Recording {
-    shared: Arc<Shared>,
+    shared: Arc<RecordingState>,
     tasks: JoinSet<()>,
 }
 
 /// The time-out for requests in flight when a recording ends.
-const END_MAX: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Recording {
-    pub(crate) fn start(plan: Plan) -> Recording {
-        let tasks_wanted = plan.tasks;
-        let shared = Arc::new(Shared {
+    pub(crate) fn start(plan: RecordingPlan) -> Recording {
+        let task_count = plan.tasks;
+        let shared = Arc::new(RecordingState {
             plan,
-            began: Instant::now(),
-            ended: AtomicBool::new(false),
-            values: AtomicU64::new(0),
+            started_at: Instant::now(),
+            stopped: AtomicBool::new(false),
+            last_value: AtomicU64::new(0),
             record: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
-        for client in 0..tasks_wanted {
+        for client in 0..task_count {
             let shared = Arc::clone(&shared);
-            tasks.spawn(async move { send_until_the_end(&shared, client).await });
+            tasks.spawn(async move { send_until_stopped(&shared, client).await });
         }
         Recording { shared, tasks }
     }
@@ -47,7 +47,7 @@ impl Recording {
     }
 
     /// The number of operations with a known outcome.
-    pub(crate) fn answered(&self) -> usize {
+    pub(crate) fn completed(&self) -> usize {
         self.shared
             .record
             .lock()
@@ -58,10 +58,10 @@ impl Recording {
     }
 
     /// Stops the tasks and returns the history. Operations without a response in time have an unknown outcome.
-    pub(crate) async fn end(mut self) -> Record {
-        self.shared.ended.store(true, Ordering::Relaxed);
+    pub(crate) async fn finish(mut self) -> RecordedHistory {
+        self.shared.stopped.store(true, Ordering::Relaxed);
         let all = async { while self.tasks.join_next().await.is_some() {} };
-        if tokio::time::timeout(END_MAX, all).await.is_err() {
+        if tokio::time::timeout(DRAIN_TIMEOUT, all).await.is_err() {
             self.tasks.shutdown().await;
         }
         std::mem::take(&mut self.shared.record.lock())
@@ -70,15 +70,15 @@ impl Recording {
 
 /// Whether an operation succeeded, or was rejected because its condition failed.
 pub(crate) fn is_success(operation: &Operation) -> bool {
-    !matches!(operation.answer, Answer::Unknown | Answer::NotApplied)
+    !matches!(operation.outcome, OperationOutcome::Unknown | OperationOutcome::NotApplied)
 }
 
-async fn send_until_the_end(shared: &Shared, client: u32) {
-    let mut chooser = Chooser::new(shared.plan.keys.len(), client);
-    while !shared.ended.load(Ordering::Relaxed) {
-        let next_value = || shared.values.fetch_add(1, Ordering::Relaxed) + 1;
-        let (key_index, call) = chooser.choose(next_value);
-        let node = chooser.below(shared.plan.clients.len());
+async fn send_until_stopped(shared: &RecordingState, client: u32) {
+    let mut generator = OperationGenerator::new(shared.plan.keys.len(), client);
+    while !shared.stopped.load(Ordering::Relaxed) {
+        let next_value = || shared.last_value.fetch_add(1, Ordering::Relaxed) + 1;
+        let (key_index, call) = generator.choose(next_value);
+        let node = generator.random_index(shared.plan.clients.len());
         let (Some(node), Some(key)) =
             (shared.plan.clients.get(node), shared.plan.keys.get(key_index))
         else {
@@ -92,19 +92,19 @@ async fn send_until_the_end(shared: &Shared, client: u32) {
                 client,
                 key,
                 call,
-                answer: Answer::Unknown,
+                outcome: OperationOutcome::Unknown,
                 invoked,
                 returned: invoked,
             });
             record.operations.len() - 1
         };
-        let answer = send(shared, node, key, call).await;
+        let outcome = send(shared, node, key, call).await;
         let returned = shared.now();
         if let Some(operation) = shared.record.lock().operations.get_mut(index) {
-            operation.answer = answer;
+            operation.outcome = outcome;
             operation.returned = returned;
         }
-        chooser.learn(key_index, answer);
-        tokio::time::sleep(chooser.pause(shared.plan.pause_max, answer)).await;
+        generator.observe(key_index, outcome);
+        tokio::time::sleep(generator.pause(shared.plan.pause_max, outcome)).await;
     }
 }

@@ -7,14 +7,19 @@ use kvstore_client::{Client, ClientError, DeleteOptions, EncodedItems, PutOption
 use kvstore_types::{Condition as ClientCondition, Key, MediaType, Revision, Ttl};
 
 use super::choose::LEASE_SECONDS;
-use super::record::Shared;
-use crate::linear::{Answer, Call, Condition};
+use super::record::RecordingState;
+use crate::linear::{Call, Condition, OperationOutcome};
 use crate::value;
 
 /// The time-out of a request, after which its outcome is unknown.
-const ANSWER_MAX: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) async fn send(shared: &Shared, client: &Client, key: &Key, call: Call) -> Answer {
+pub(super) async fn send(
+    shared: &RecordingState,
+    client: &Client,
+    key: &Key,
+    call: Call,
+) -> OperationOutcome {
     let sent = async {
         match call {
             Call::Get => get(shared, client, key).await,
@@ -25,46 +30,52 @@ pub(super) async fn send(shared: &Shared, client: &Client, key: &Key, call: Call
             Call::Check { condition } => check(client, key, condition).await,
         }
     };
-    let error = match tokio::time::timeout(ANSWER_MAX, sent).await {
-        Ok(Ok(answer)) => return answer,
+    let error = match tokio::time::timeout(REQUEST_TIMEOUT, sent).await {
+        Ok(Ok(outcome)) => return outcome,
         Ok(Err(error)) => error,
-        Err(_) => return Answer::Unknown,
+        Err(_) => return OperationOutcome::Unknown,
     };
     match error {
         // The response to a batch has no header with the current revision.
         ClientError::ConditionFailed { .. } if matches!(call, Call::Check { .. }) => {
-            return Answer::NotApplied;
+            return OperationOutcome::NotApplied;
         }
         ClientError::ConditionFailed { current, .. } => {
-            return Answer::Refused { current: current.map(|revision| revision.0) };
+            return OperationOutcome::PreconditionFailed {
+                current: current.map(|revision| revision.0),
+            };
         }
         ClientError::Refused { .. }
         | ClientError::Untrusted { .. }
         | ClientError::Address(_)
         | ClientError::BadAnswer(_) => {
-            shared.invalid(format!("{}: {call}: {error}", key.as_str()));
+            shared.report_invalid(format!("{}: {call}: {error}", key.as_str()));
         }
         ClientError::Connect { .. }
         | ClientError::Interrupted { .. }
         | ClientError::Failed { .. } => {}
     }
     match error.outcome() {
-        WriteOutcome::NotApplied => Answer::NotApplied,
-        WriteOutcome::Unknown => Answer::Unknown,
+        WriteOutcome::NotApplied => OperationOutcome::NotApplied,
+        WriteOutcome::Unknown => OperationOutcome::Unknown,
     }
 }
 
 /// Reads the key as a raw value or as JSON, at random.
-async fn get(shared: &Shared, client: &Client, key: &Key) -> Result<Answer, ClientError> {
+async fn get(
+    shared: &RecordingState,
+    client: &Client,
+    key: &Key,
+) -> Result<OperationOutcome, ClientError> {
     let read = if rand::random() {
         client.get_raw(key).await?.map(|entry| (entry.value, entry.version, entry.revision))
     } else {
         client.get(key).await?.map(|entry| {
             let bytes = entry.value.unwrap_or_default();
-            let wanted = value::author(&bytes).and_then(|(author, _)| media_type(author));
-            if entry.content_type.as_deref() != wanted.as_ref().map(MediaType::as_str) {
-                shared.invalid(format!(
-                    "{}: get: the media type is {:?}, and {wanted:?} was stored",
+            let expected = value::author(&bytes).and_then(|(author, _)| media_type(author));
+            if entry.content_type.as_deref() != expected.as_ref().map(MediaType::as_str) {
+                shared.report_invalid(format!(
+                    "{}: get: the media type is {:?}, and {expected:?} was stored",
                     key.as_str(),
                     entry.content_type
                 ));
@@ -73,18 +84,19 @@ async fn get(shared: &Shared, client: &Client, key: &Key) -> Result<Answer, Clie
         })
     };
     let Some((bytes, version, revision)) = read else {
-        return Ok(Answer::Absent);
+        return Ok(OperationOutcome::NotFound);
     };
-    let author =
-        value::author(&bytes).map(|(author, _)| author).filter(|author| bytes_of(*author) == bytes);
+    let author = value::author(&bytes)
+        .map(|(author, _)| author)
+        .filter(|author| value_bytes(*author) == bytes);
     if author.is_none() {
-        shared.invalid(format!(
+        shared.report_invalid(format!(
             "{}: get: {} bytes that nobody wrote, as revision {revision}",
             key.as_str(),
             bytes.len()
         ));
     }
-    Ok(Answer::Found { value: author.unwrap_or_default(), version, revision: revision.0 })
+    Ok(OperationOutcome::Found { value: author.unwrap_or_default(), version, revision: revision.0 })
 }
 
 /// The media type of a value: every third value has one.
@@ -103,34 +115,45 @@ fn options(value: u64, condition: Option<Condition>, ttl: Option<u64>) -> PutOpt
 }
 
 async fn put(
-    shared: &Shared,
+    shared: &RecordingState,
     client: &Client,
     key: &Key,
     value: u64,
     options: PutOptions,
-) -> Result<Answer, ClientError> {
-    let stored = client.put(key, bytes_of(value), &options).await?;
+) -> Result<OperationOutcome, ClientError> {
+    let stored = client.put(key, value_bytes(value), &options).await?;
     if stored.created != (stored.entry.version == 1) {
-        shared.invalid(format!(
+        shared.report_invalid(format!(
             "{}: put: version {}, and created is {}",
             key.as_str(),
             stored.entry.version,
             stored.created
         ));
     }
-    Ok(Answer::Stored { version: stored.entry.version, revision: stored.entry.revision.0 })
+    Ok(OperationOutcome::Stored {
+        version: stored.entry.version,
+        revision: stored.entry.revision.0,
+    })
 }
 
 async fn delete(
     client: &Client,
     key: &Key,
     condition: Option<Condition>,
-) -> Result<Answer, ClientError> {
+) -> Result<OperationOutcome, ClientError> {
     let options = DeleteOptions { condition: condition.map(client_condition), idempotency: None };
-    Ok(if client.delete(key, &options).await? { Answer::Deleted } else { Answer::Absent })
+    Ok(if client.delete(key, &options).await? {
+        OperationOutcome::Deleted
+    } else {
+        OperationOutcome::NotFound
+    })
 }
 
-async fn check(client: &Client, key: &Key, condition: Condition) -> Result<Answer, ClientError> {
+async fn check(
+    client: &Client,
+    key: &Key,
+    condition: Condition,
+) -> Result<OperationOutcome, ClientError> {
     let condition = match condition {
         Condition::Absent => "\"if_none_match\":\"*\"".to_owned(),
         Condition::Present => "\"if_match\":\"*\"".to_owned(),
@@ -138,11 +161,11 @@ async fn check(client: &Client, key: &Key, condition: Condition) -> Result<Answe
     };
     let mut items = EncodedItems::default();
     items.push(format!("{{\"key\":{:?},\"check\":true,{condition}}}", key.as_str()).as_bytes());
-    client.batch_encoded(&items, None).await.map(|_| Answer::Held)
+    client.batch_encoded(&items, None).await.map(|_| OperationOutcome::CheckPassed)
 }
 
 /// The bytes of a value. Most are short; some are large enough to be stored apart from their keys.
-fn bytes_of(value: u64) -> Bytes {
+fn value_bytes(value: u64) -> Bytes {
     value::value(value, 0, if value.is_multiple_of(7) { 5_000 } else { 40 })
 }
 

@@ -1,16 +1,17 @@
-//! `History`: the history of one key, prepared for the search: completed operations, and pending ones, whose effect is unknown.
+//! `KeyHistory`: the history of one key, prepared for the search: completed operations, and pending
+//! ones, whose effect is unknown.
 
 use std::collections::HashMap;
 
-use super::operation::{Answer, Call, Operation};
+use super::operation::{Call, Operation, OperationOutcome};
 
 /// A completed operation, which took effect between its invocation and its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Completed {
     /// Its index in the original list of operations.
-    pub(super) origin: usize,
+    pub(super) original_index: usize,
     pub(super) call: Call,
-    pub(super) answer: Answer,
+    pub(super) outcome: OperationOutcome,
     pub(super) invoked: u64,
     pub(super) returned: u64,
 }
@@ -18,7 +19,7 @@ pub(super) struct Completed {
 /// A pending operation, which took effect at any time after its invocation, or never.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pending {
-    pub(super) origin: usize,
+    pub(super) original_index: usize,
     pub(super) invoked: u64,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct PendingGroup {
 }
 
 #[derive(Debug)]
-pub(super) struct History {
+pub(super) struct KeyHistory {
     /// By invocation time.
     pub(super) completed: Vec<Completed>,
     pub(super) pending: Vec<PendingGroup>,
@@ -39,9 +40,9 @@ pub(super) struct History {
 
 impl Completed {
     /// The revision that a put returned.
-    pub(super) const fn stored(&self) -> Option<u64> {
-        match self.answer {
-            Answer::Stored { revision, .. } => Some(revision),
+    pub(super) const fn stored_revision(&self) -> Option<u64> {
+        match self.outcome {
+            OperationOutcome::Stored { revision, .. } => Some(revision),
             _ => None,
         }
     }
@@ -54,26 +55,33 @@ struct FirstRead {
     returned: u64,
 }
 
-impl History {
-    pub(super) fn of(operations: &[&Operation]) -> History {
+impl KeyHistory {
+    pub(super) fn new(operations: &[&Operation]) -> KeyHistory {
         let first_reads = first_reads(operations);
-        let mut history = History { completed: Vec::new(), pending: Vec::new() };
-        for (origin, operation) in operations.iter().enumerate() {
-            let Operation { call, answer, invoked, returned, .. } = **operation;
-            let completed = Completed { origin, call, answer, invoked, returned };
-            match (answer, call) {
-                (Answer::NotApplied, _) | (Answer::Unknown, Call::Get | Call::Check { .. }) => {}
-                (Answer::Unknown, Call::Put { value, .. }) => match first_reads.get(&value) {
+        let mut history = KeyHistory { completed: Vec::new(), pending: Vec::new() };
+        for (original_index, operation) in operations.iter().enumerate() {
+            let Operation { call, outcome, invoked, returned, .. } = **operation;
+            let completed = Completed { original_index, call, outcome, invoked, returned };
+            match (outcome, call) {
+                (OperationOutcome::NotApplied, _)
+                | (OperationOutcome::Unknown, Call::Get | Call::Check { .. }) => {}
+                (OperationOutcome::Unknown, Call::Put { value, .. }) => match first_reads
+                    .get(&value)
+                {
                     // A read returned its value, so it took effect before the response to that read.
                     Some(read) => history.completed.push(Completed {
-                        answer: Answer::Stored { version: read.version, revision: read.revision },
+                        outcome: OperationOutcome::Stored {
+                            version: read.version,
+                            revision: read.revision,
+                        },
                         returned: read.returned.max(invoked),
                         ..completed
                     }),
-                    None => history.add_pending(unseen(call), Pending { origin, invoked }),
+                    None => history
+                        .add_pending(with_unseen_value(call), Pending { original_index, invoked }),
                 },
-                (Answer::Unknown, Call::Delete { .. }) => {
-                    history.add_pending(call, Pending { origin, invoked })
+                (OperationOutcome::Unknown, Call::Delete { .. }) => {
+                    history.add_pending(call, Pending { original_index, invoked })
                 }
                 _ => history.completed.push(completed),
             }
@@ -97,7 +105,7 @@ impl History {
 /// Stands for the values of all puts that no read returned.
 pub(super) const UNSEEN: u64 = u64::MAX;
 
-fn unseen(call: Call) -> Call {
+fn with_unseen_value(call: Call) -> Call {
     match call {
         Call::Put { condition, ttl, .. } => Call::Put { value: UNSEEN, condition, ttl },
         call => call,
@@ -108,7 +116,7 @@ fn unseen(call: Call) -> Call {
 fn first_reads(operations: &[&Operation]) -> HashMap<u64, FirstRead> {
     let mut first_reads: HashMap<u64, FirstRead> = HashMap::new();
     for operation in operations {
-        if let Answer::Found { value, version, revision } = operation.answer {
+        if let OperationOutcome::Found { value, version, revision } = operation.outcome {
             let read = FirstRead { version, revision, returned: operation.returned };
             match first_reads.get(&value) {
                 Some(earlier) if earlier.returned <= read.returned => {}

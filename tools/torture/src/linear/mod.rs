@@ -19,15 +19,15 @@ mod violation;
 
 use std::collections::BTreeMap;
 
-pub(crate) use operation::{Answer, Call, Condition, Operation};
+pub(crate) use operation::{Call, Condition, Operation, OperationOutcome};
 pub(crate) use violation::Violation;
 
 /// The maximum number of states that the search visits per key.
-const STATES_MAX: usize = 2_000_000;
+const MAX_STATES: usize = 2_000_000;
 
 /// The reason why a history is not accepted.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum CheckFailure {
     /// The history is not linearizable.
     NotLinearizable(Box<Violation>),
     /// The search reached its limit without a result.
@@ -35,7 +35,7 @@ pub(crate) enum Fault {
 }
 
 /// Checks the operations of every key. Returns at most one fault per key.
-pub(crate) fn check(operations: &[Operation]) -> Vec<Fault> {
+pub(crate) fn check(operations: &[Operation]) -> Vec<CheckFailure> {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
         keys.entry(&operation.key).or_default().push(operation);
@@ -43,23 +43,25 @@ pub(crate) fn check(operations: &[Operation]) -> Vec<Fault> {
     keys.into_iter().filter_map(|(key, operations)| check_key(key, &operations)).collect()
 }
 
-fn check_key(key: &str, operations: &[&Operation]) -> Option<Fault> {
-    let history = history::History::of(operations);
-    match search::search(&history, STATES_MAX) {
-        search::Outcome::Linearizable => None,
-        search::Outcome::NotLinearizable(partial) => Some(Fault::NotLinearizable(Box::new(
-            Violation::of(key, operations, &history, &partial),
-        ))),
-        search::Outcome::LimitReached => Some(Fault::Undecided { key: key.to_owned() }),
+fn check_key(key: &str, operations: &[&Operation]) -> Option<CheckFailure> {
+    let history = history::KeyHistory::new(operations);
+    match search::search(&history, MAX_STATES) {
+        search::SearchOutcome::Linearizable => None,
+        search::SearchOutcome::NotLinearizable(partial) => Some(CheckFailure::NotLinearizable(
+            Box::new(Violation::new(key, operations, &history, &partial)),
+        )),
+        search::SearchOutcome::LimitReached => {
+            Some(CheckFailure::Undecided { key: key.to_owned() })
+        }
     }
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for CheckFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Fault::NotLinearizable(violation) => violation.fmt(f),
-            Fault::Undecided { key } => {
-                write!(f, "{key}: undecided after {STATES_MAX} states of the search")
+            CheckFailure::NotLinearizable(violation) => violation.fmt(f),
+            CheckFailure::Undecided { key } => {
+                write!(f, "{key}: undecided after {MAX_STATES} states of the search")
             }
         }
     }

@@ -29,7 +29,7 @@ pub(crate) enum Condition {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum OperationOutcome {
     /// No response, or one that says that the outcome is unknown: the request may take effect at any later time, or never.
     Unknown,
     /// The request had no effect, and will have none.
@@ -37,15 +37,15 @@ pub(crate) enum Answer {
     /// A read returned this entry.
     Found { value: u64, version: u64, revision: u64 },
     /// A read or a delete found nothing.
-    Absent,
+    NotFound,
     /// A put was applied.
     Stored { version: u64, revision: u64 },
     /// A delete was applied.
     Deleted,
     /// A check held.
-    Held,
+    CheckPassed,
     /// The condition failed: the key had this revision, or was absent.
-    Refused { current: Option<u64> },
+    PreconditionFailed { current: Option<u64> },
 }
 
 /// A request and its response. Times are in nanoseconds, from one monotonic clock.
@@ -54,7 +54,7 @@ pub(crate) struct Operation {
     pub(crate) client: u32,
     pub(crate) key: String,
     pub(crate) call: Call,
-    pub(crate) answer: Answer,
+    pub(crate) outcome: OperationOutcome,
     pub(crate) invoked: u64,
     /// The response time. Meaningless if the outcome is unknown.
     pub(crate) returned: u64,
@@ -62,19 +62,19 @@ pub(crate) struct Operation {
 
 impl Operation {
     /// The response time, or `None` if the outcome is unknown.
-    pub(crate) fn end(&self) -> Option<u64> {
-        (self.answer != Answer::Unknown).then_some(self.returned)
+    pub(crate) fn response_time(&self) -> Option<u64> {
+        (self.outcome != OperationOutcome::Unknown).then_some(self.returned)
     }
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "[{} .. ", Millis(self.invoked))?;
-        match self.end() {
-            Some(end) => write!(f, "{}]", Millis(end))?,
+        match self.response_time() {
+            Some(response_time) => write!(f, "{}]", Millis(response_time))?,
             None => f.write_str("        ?]")?,
         }
-        write!(f, " client {:>2}: {} -> {}", self.client, self.call, self.answer)
+        write!(f, " client {:>2}: {} -> {}", self.client, self.call, self.outcome)
     }
 }
 
@@ -115,24 +115,26 @@ impl fmt::Display for Call {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for OperationOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Answer::Unknown => f.write_str("unknown"),
-            Answer::NotApplied => f.write_str("not applied"),
-            Answer::Found { value, version, revision } => {
+            OperationOutcome::Unknown => f.write_str("unknown"),
+            OperationOutcome::NotApplied => f.write_str("not applied"),
+            OperationOutcome::Found { value, version, revision } => {
                 write!(f, "value {value}, version {version}, revision {revision}")
             }
-            Answer::Absent => f.write_str("absent"),
-            Answer::Stored { version, revision } => {
+            OperationOutcome::NotFound => f.write_str("absent"),
+            OperationOutcome::Stored { version, revision } => {
                 write!(f, "stored as version {version}, revision {revision}")
             }
-            Answer::Deleted => f.write_str("deleted"),
-            Answer::Held => f.write_str("held"),
-            Answer::Refused { current: Some(revision) } => {
+            OperationOutcome::Deleted => f.write_str("deleted"),
+            OperationOutcome::CheckPassed => f.write_str("check passed"),
+            OperationOutcome::PreconditionFailed { current: Some(revision) } => {
                 write!(f, "refused: the revision is {revision}")
             }
-            Answer::Refused { current: None } => f.write_str("refused: absent"),
+            OperationOutcome::PreconditionFailed { current: None } => {
+                f.write_str("refused: absent")
+            }
         }
     }
 }

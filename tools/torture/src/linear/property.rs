@@ -4,26 +4,28 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 
-use super::operation::{Answer, Call, Condition, Operation};
+use super::operation::{Call, Condition, Operation, OperationOutcome};
 use super::{brute_force, check};
 
 /// The random parameters of one operation.
 #[derive(Debug, Clone, Copy)]
-struct Step {
+struct RandomStep {
     kind: u8,
     /// The times from the invocation to the effect, and from there to the response.
-    lead: u64,
-    tail: u64,
-    fate: u8,
+    effect_delay: u64,
+    response_delay: u64,
+    delivery: u8,
 }
 
-fn step(overlap: u64) -> impl Strategy<Value = Step> {
-    (0..8_u8, 0..overlap, 0..overlap, 0..12_u8).prop_map(|(kind, lead, tail, fate)| Step {
-        kind,
-        lead,
-        tail,
-        fate,
-    })
+fn step(overlap: u64) -> impl Strategy<Value = RandomStep> {
+    (0..8_u8, 0..overlap, 0..overlap, 0..12_u8).prop_map(
+        |(kind, effect_delay, response_delay, delivery)| RandomStep {
+            kind,
+            effect_delay,
+            response_delay,
+            delivery,
+        },
+    )
 }
 
 /// A correct register, which executes operations one after the other and records their history.
@@ -40,7 +42,7 @@ struct Model {
 const INTERVAL: u64 = 10;
 
 impl Model {
-    fn run(steps: &[Step]) -> Vec<Operation> {
+    fn run(steps: &[RandomStep]) -> Vec<Operation> {
         let mut model = Model::default();
         for (n, step) in steps.iter().enumerate() {
             model.step(n as u64, *step);
@@ -48,15 +50,15 @@ impl Model {
         model.operations
     }
 
-    fn step(&mut self, n: u64, step: Step) {
-        let (value, moment) = (n + 1, 1_000 + n * INTERVAL);
-        if self.expiry.is_some_and(|expiry| expiry <= moment) {
+    fn step(&mut self, n: u64, step: RandomStep) {
+        let (value, now) = (n + 1, 1_000 + n * INTERVAL);
+        if self.expiry.is_some_and(|expiry| expiry <= now) {
             self.state = None;
         }
         let current = self.state.map(|(_, _, revision)| revision);
         let call = match step.kind {
             0..3 => Call::Get,
-            3 => Call::Put { value, condition: None, ttl: Some(step.tail) },
+            3 => Call::Put { value, condition: None, ttl: Some(step.response_delay) },
             4 => Call::Put { value, condition: Some(Condition::Absent), ttl: None },
             5 => Call::Put { value, condition: current.map(Condition::Revision), ttl: None },
             6 => Call::Put {
@@ -66,81 +68,82 @@ impl Model {
             },
             _ => Call::Delete { condition: None },
         };
-        let answer = match step.fate {
-            0 => Answer::Unknown,
-            1 => Answer::NotApplied,
-            _ => self.answer(call, moment),
+        let outcome = match step.delivery {
+            0 => OperationOutcome::Unknown,
+            1 => OperationOutcome::NotApplied,
+            _ => self.execute(call, now),
         };
         // Half of the requests without a response are applied.
-        if step.fate == 0 && step.tail.is_multiple_of(2) {
-            self.answer(call, moment);
+        if step.delivery == 0 && step.response_delay.is_multiple_of(2) {
+            self.execute(call, now);
         }
-        let (invoked, returned) = (moment - step.lead, moment + step.tail);
+        let (invoked, returned) = (now - step.effect_delay, now + step.response_delay);
         self.operations.push(Operation {
             client: 0,
             key: "k".into(),
             call,
-            answer,
+            outcome,
             invoked,
             returned,
         });
     }
 
-    fn answer(&mut self, call: Call, moment: u64) -> Answer {
+    fn execute(&mut self, call: Call, now: u64) -> OperationOutcome {
         let current = self.state.map(|(_, _, revision)| revision);
         let (Call::Put { condition, .. } | Call::Delete { condition }) = call else {
-            return self.state.map_or(Answer::Absent, |(value, version, revision)| Answer::Found {
-                value,
-                version,
-                revision,
+            return self.state.map_or(OperationOutcome::NotFound, |(value, version, revision)| {
+                OperationOutcome::Found { value, version, revision }
             });
         };
-        let holds = match condition {
+        let is_satisfied = match condition {
             None => true,
             Some(Condition::Absent) => current.is_none(),
             Some(Condition::Present) => current.is_some(),
             Some(Condition::Revision(revision)) => current == Some(revision),
         };
         match call {
-            _ if !holds => Answer::Refused { current },
+            _ if !is_satisfied => OperationOutcome::PreconditionFailed { current },
             Call::Put { value, ttl, .. } => {
-                self.expiry = ttl.map(|ttl| moment + ttl);
+                self.expiry = ttl.map(|ttl| now + ttl);
                 self.revision += 2;
                 let version = self.state.map_or(1, |(_, version, _)| version + 1);
                 self.state = Some((value, version, self.revision));
-                Answer::Stored { version, revision: self.revision }
+                OperationOutcome::Stored { version, revision: self.revision }
             }
             _ if self.state.take().is_some() => {
                 self.revision += 2;
-                Answer::Deleted
+                OperationOutcome::Deleted
             }
-            _ => Answer::Absent,
+            _ => OperationOutcome::NotFound,
         }
     }
 }
 
 /// Changes the result of an operation. The history may still be linearizable.
-fn mutate(operations: &mut [Operation], at: prop::sample::Index, how: u8) {
-    let donors: Vec<Answer> = operations.iter().map(|operation| operation.answer).collect();
-    let operation = &mut operations[at.index(donors.len())];
-    operation.answer = match (operation.answer, how) {
-        (Answer::Found { value, version, revision }, 0) => {
-            Answer::Found { value, version: version + 1, revision }
+fn mutate(operations: &mut [Operation], at: prop::sample::Index, mutation: u8) {
+    let outcomes: Vec<OperationOutcome> =
+        operations.iter().map(|operation| operation.outcome).collect();
+    let operation = &mut operations[at.index(outcomes.len())];
+    operation.outcome = match (operation.outcome, mutation) {
+        (OperationOutcome::Found { value, version, revision }, 0) => {
+            OperationOutcome::Found { value, version: version + 1, revision }
         }
-        (Answer::Found { .. }, 1) => Answer::Absent,
-        (Answer::Stored { version, revision }, 0) => {
-            Answer::Stored { version, revision: revision + 1 }
+        (OperationOutcome::Found { .. }, 1) => OperationOutcome::NotFound,
+        (OperationOutcome::Stored { version, revision }, 0) => {
+            OperationOutcome::Stored { version, revision: revision + 1 }
         }
-        (Answer::Stored { .. }, 1) => Answer::NotApplied,
-        (Answer::Stored { .. }, 2) => Answer::Unknown,
-        (Answer::Deleted, _) => Answer::Absent,
-        (Answer::Absent, 0) if matches!(operation.call, Call::Delete { .. }) => Answer::Deleted,
-        (_, _) if operation.call == Call::Get => *donors
+        (OperationOutcome::Stored { .. }, 1) => OperationOutcome::NotApplied,
+        (OperationOutcome::Stored { .. }, 2) => OperationOutcome::Unknown,
+        (OperationOutcome::Deleted, _) => OperationOutcome::NotFound,
+        (OperationOutcome::NotFound, 0) if matches!(operation.call, Call::Delete { .. }) => {
+            OperationOutcome::Deleted
+        }
+        (_, _) if operation.call == Call::Get => *outcomes
             .iter()
             .rev()
-            .find(|answer| matches!(answer, Answer::Found { .. }))
-            .unwrap_or(&Answer::Absent),
-        (answer, _) => answer,
+            .find(|outcome| matches!(outcome, OperationOutcome::Found { .. }))
+            .unwrap_or(&OperationOutcome::NotFound),
+        (outcome, _) => outcome,
     };
 }
 
@@ -157,35 +160,35 @@ proptest! {
     #![proptest_config(config(300))]
 
     #[test]
-    fn what_a_register_did_is_accepted(steps in prop::collection::vec(step(90), 1..200)) {
-        let faults = check(&Model::run(&steps));
-        prop_assert!(faults.is_empty(), "{}", faults[0]);
+    fn correct_register_history_is_accepted(steps in prop::collection::vec(step(90), 1..200)) {
+        let failures = check(&Model::run(&steps));
+        prop_assert!(failures.is_empty(), "{}", failures[0]);
     }
 
     #[test]
-    fn a_version_or_revision_that_the_writer_was_not_told_is_refused(
+    fn read_with_wrong_version_or_revision_is_rejected(
         steps in prop::collection::vec(step(40), 1..100), at: prop::sample::Index, revision: bool,
     ) {
         let mut operations = Model::run(&steps);
-        let told: Vec<u64> = operations.iter().filter_map(|operation| match (operation.call, operation.answer) {
-            (Call::Put { value, .. }, Answer::Stored { .. }) => Some(value),
+        let acknowledged: Vec<u64> = operations.iter().filter_map(|operation| match (operation.call, operation.outcome) {
+            (Call::Put { value, .. }, OperationOutcome::Stored { .. }) => Some(value),
             _ => None,
         }).collect();
-        let is_read = |operation: &&mut Operation| matches!(operation.answer, Answer::Found { value, .. } if told.contains(&value));
+        let is_read = |operation: &&mut Operation| matches!(operation.outcome, OperationOutcome::Found { value, .. } if acknowledged.contains(&value));
         let mut reads: Vec<&mut Operation> = operations.iter_mut().filter(is_read).collect();
         prop_assume!(!reads.is_empty());
         let index = at.index(reads.len());
-        if let Answer::Found { version: old_version, revision: old_revision, .. } = &mut reads[index].answer {
+        if let OperationOutcome::Found { version: old_version, revision: old_revision, .. } = &mut reads[index].outcome {
             *(if revision { old_revision } else { old_version }) += 1;
         }
         prop_assert!(!check(&operations).is_empty(), "accepted: {operations:#?}");
     }
 
     #[test]
-    fn a_read_of_what_was_replaced_before_it_began_is_refused(steps in prop::collection::vec(step(40), 3..100), at: prop::sample::Index) {
+    fn read_of_overwritten_value_is_rejected(steps in prop::collection::vec(step(40), 3..100), at: prop::sample::Index) {
         let mut operations = Model::run(&steps);
-        let puts: Vec<(u64, u64, u64, u64, u64)> = operations.iter().filter_map(|operation| match (operation.call, operation.answer) {
-            (Call::Put { value, .. }, Answer::Stored { version, revision }) => {
+        let puts: Vec<(u64, u64, u64, u64, u64)> = operations.iter().filter_map(|operation| match (operation.call, operation.outcome) {
+            (Call::Put { value, .. }, OperationOutcome::Stored { version, revision }) => {
                 Some((value, version, revision, operation.invoked, operation.returned))
             }
             _ => None,
@@ -194,12 +197,12 @@ proptest! {
         let stale = |invoked: u64| puts.windows(2).filter(move |pair| pair[1].4 < invoked).map(|pair| pair[0]).next_back();
         let mut reads: Vec<&mut Operation> = operations
             .iter_mut()
-            .filter(|operation| operation.call == Call::Get && operation.end().is_some() && stale(operation.invoked).is_some())
+            .filter(|operation| operation.call == Call::Get && operation.response_time().is_some() && stale(operation.invoked).is_some())
             .collect();
         prop_assume!(!reads.is_empty());
         let index = at.index(reads.len());
         let (value, version, revision, _, _) = stale(reads[index].invoked).unwrap();
-        reads[index].answer = Answer::Found { value, version, revision };
+        reads[index].outcome = OperationOutcome::Found { value, version, revision };
         prop_assert!(!check(&operations).is_empty(), "accepted: {operations:#?}");
     }
 }
@@ -208,13 +211,13 @@ proptest! {
     #![proptest_config(config(4_000))]
 
     #[test]
-    fn the_search_says_what_trying_every_order_says(
+    fn search_agrees_with_brute_force(
         steps in prop::collection::vec(step(60), 1..7),
         mutations in prop::collection::vec((any::<prop::sample::Index>(), 0..3_u8), 0..3),
     ) {
         let mut operations = Model::run(&steps);
-        for (at, how) in mutations {
-            mutate(&mut operations, at, how);
+        for (at, mutation) in mutations {
+            mutate(&mut operations, at, mutation);
         }
         let expected = brute_force::is_linearizable(&operations);
         prop_assert_eq!(check(&operations).is_empty(), expected, "{:#?}", operations);

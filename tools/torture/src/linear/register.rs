@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::history::UNSEEN;
-use super::operation::{Answer, Call, Condition};
+use super::operation::{Call, Condition, OperationOutcome};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Register {
@@ -12,7 +12,7 @@ pub(super) enum Register {
     Present {
         value: u64,
         version: u64,
-        revision: Revision,
+        revision: RevisionBound,
         /// The time from which the entry may have expired.
         expiry: Option<u64>,
     },
@@ -20,26 +20,26 @@ pub(super) enum Register {
 
 /// A revision, which is known only as a lower bound if the response to the write was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Revision {
-    Is(u64),
+pub(super) enum RevisionBound {
+    Exact(u64),
     Above(u64),
 }
 
-impl Revision {
+impl RevisionBound {
     /// Narrows this revision down to `revision`; `None` if they contradict each other.
-    fn being(self, revision: u64) -> Option<Revision> {
-        let may_be = match self {
-            Revision::Is(known) => known == revision,
-            Revision::Above(above) => revision > above,
+    fn narrow_to(self, revision: u64) -> Option<RevisionBound> {
+        let is_possible = match self {
+            RevisionBound::Exact(known) => known == revision,
+            RevisionBound::Above(above) => revision > above,
         };
-        may_be.then_some(Revision::Is(revision))
+        is_possible.then_some(RevisionBound::Exact(revision))
     }
 
     /// The greatest known lower bound.
-    const fn least(self) -> u64 {
+    const fn min_revision(self) -> u64 {
         match self {
-            Revision::Is(revision) => revision,
-            Revision::Above(above) => above.saturating_add(1),
+            RevisionBound::Exact(revision) => revision,
+            RevisionBound::Above(above) => above.saturating_add(1),
         }
     }
 }
@@ -49,52 +49,64 @@ impl Register {
     pub(super) const EMPTY: Register = Register::Absent { above: 0 };
 
     /// The state after `call`, which was invoked at `invoked`, returned `answer`; `None` if that result is not valid in this state.
-    pub(super) fn after(self, call: Call, answer: Answer, invoked: u64) -> Option<Register> {
-        match (call, answer) {
-            (_, Answer::Unknown) => self.after_unanswered(call, invoked),
-            (_, Answer::NotApplied) => Some(self),
-            (Call::Get | Call::Delete { condition: None }, Answer::Absent) => {
+    pub(super) fn apply(
+        self,
+        call: Call,
+        outcome: OperationOutcome,
+        invoked: u64,
+    ) -> Option<Register> {
+        match (call, outcome) {
+            (_, OperationOutcome::Unknown) => self.apply_pending(call, invoked),
+            (_, OperationOutcome::NotApplied) => Some(self),
+            (Call::Get | Call::Delete { condition: None }, OperationOutcome::NotFound) => {
                 self.is_absent().then_some(self)
             }
-            (Call::Get, Answer::Found { value, version, revision }) => {
-                self.found(value, version, revision)
+            (Call::Get, OperationOutcome::Found { value, version, revision }) => {
+                self.require_entry(value, version, revision)
             }
-            (Call::Put { value, condition, ttl }, Answer::Stored { version, revision }) => {
-                let before = self.meeting(condition)?;
-                (before.next_version() == version && revision > before.least()).then_some(
+            (
+                Call::Put { value, condition, ttl },
+                OperationOutcome::Stored { version, revision },
+            ) => {
+                let before = self.require_condition(condition)?;
+                (before.next_version() == version && revision > before.min_revision()).then_some(
                     Register::Present {
                         value,
                         version,
-                        revision: Revision::Is(revision),
+                        revision: RevisionBound::Exact(revision),
                         expiry: ttl.map(|ttl| invoked + ttl),
                     },
                 )
             }
-            (Call::Delete { condition }, Answer::Deleted) => self.meeting(condition)?.deleted(),
-            (Call::Check { condition }, Answer::Held) => self.meeting(Some(condition)),
+            (Call::Delete { condition }, OperationOutcome::Deleted) => {
+                self.require_condition(condition)?.deleted()
+            }
+            (Call::Check { condition }, OperationOutcome::CheckPassed) => {
+                self.require_condition(Some(condition))
+            }
             (
                 Call::Put { condition: Some(condition), .. }
                 | Call::Delete { condition: Some(condition) },
-                Answer::Refused { current },
-            ) => self.refusing(condition, current),
+                OperationOutcome::PreconditionFailed { current },
+            ) => self.require_failed_condition(condition, current),
             _ => None,
         }
     }
 
     /// The state after `call` took effect without a response; `None` if it has no effect.
-    pub(super) fn after_unanswered(self, call: Call, invoked: u64) -> Option<Register> {
+    pub(super) fn apply_pending(self, call: Call, invoked: u64) -> Option<Register> {
         match call {
             Call::Get | Call::Check { .. } => None,
             Call::Put { value, condition, ttl } => {
-                let before = self.meeting(condition)?;
+                let before = self.require_condition(condition)?;
                 Some(Register::Present {
                     value,
                     version: before.next_version(),
-                    revision: Revision::Above(before.least()),
+                    revision: RevisionBound::Above(before.min_revision()),
                     expiry: ttl.map(|ttl| invoked + ttl),
                 })
             }
-            Call::Delete { condition } => self.meeting(condition)?.deleted(),
+            Call::Delete { condition } => self.require_condition(condition)?.deleted(),
         }
     }
 
@@ -106,16 +118,20 @@ impl Register {
         }
     }
 
-    fn meeting(self, condition: Option<Condition>) -> Option<Register> {
+    fn require_condition(self, condition: Option<Condition>) -> Option<Register> {
         match condition {
             None => Some(self),
             Some(Condition::Absent) => self.is_absent().then_some(self),
             Some(Condition::Present) => (!self.is_absent()).then_some(self),
-            Some(Condition::Revision(revision)) => self.being(revision),
+            Some(Condition::Revision(revision)) => self.narrow_to(revision),
         }
     }
 
-    fn refusing(self, condition: Condition, current: Option<u64>) -> Option<Register> {
+    fn require_failed_condition(
+        self,
+        condition: Condition,
+        current: Option<u64>,
+    ) -> Option<Register> {
         let fails = match condition {
             Condition::Absent => current.is_some(),
             Condition::Present => current.is_none(),
@@ -124,33 +140,38 @@ impl Register {
         match current {
             _ if !fails => None,
             None => self.is_absent().then_some(self),
-            Some(current) => self.being(current),
+            Some(current) => self.narrow_to(current),
         }
     }
 
-    fn found(self, value: u64, version: u64, revision: u64) -> Option<Register> {
+    fn require_entry(self, value: u64, version: u64, revision: u64) -> Option<Register> {
         match self {
-            Register::Present { value: own, version: own_version, .. }
-                if own == value && own_version == version =>
+            Register::Present { value: current_value, version: current_version, .. }
+                if current_value == value && current_version == version =>
             {
-                self.being(revision)
+                self.narrow_to(revision)
             }
             _ => None,
         }
     }
 
     /// The same state with the revision narrowed down to `revision`.
-    fn being(self, revision: u64) -> Option<Register> {
+    fn narrow_to(self, revision: u64) -> Option<Register> {
         match self {
             Register::Present { value, version, revision: known, expiry } => {
-                Some(Register::Present { value, version, revision: known.being(revision)?, expiry })
+                Some(Register::Present {
+                    value,
+                    version,
+                    revision: known.narrow_to(revision)?,
+                    expiry,
+                })
             }
             Register::Absent { .. } => None,
         }
     }
 
     fn deleted(self) -> Option<Register> {
-        (!self.is_absent()).then_some(Register::Absent { above: self.least() })
+        (!self.is_absent()).then_some(Register::Absent { above: self.min_revision() })
     }
 
     const fn is_absent(self) -> bool {
@@ -164,10 +185,10 @@ impl Register {
         }
     }
 
-    const fn least(self) -> u64 {
+    const fn min_revision(self) -> u64 {
         match self {
             Register::Absent { above } => above,
-            Register::Present { revision, .. } => revision.least(),
+            Register::Present { revision, .. } => revision.min_revision(),
         }
     }
 }
@@ -185,8 +206,8 @@ impl fmt::Display for Register {
                 }
                 write!(f, ", version {version}, ")?;
                 match revision {
-                    Revision::Is(revision) => write!(f, "revision {revision}"),
-                    Revision::Above(above) => write!(f, "a revision above {above}"),
+                    RevisionBound::Exact(revision) => write!(f, "revision {revision}"),
+                    RevisionBound::Above(above) => write!(f, "a revision above {above}"),
                 }
             }
         }

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 
 use foldhash::fast::RandomState;
 
-use super::history::{Completed, History, Pending};
+use super::history::{Completed, KeyHistory, Pending};
 use super::register::Register;
-use super::state::State;
+use super::state::SearchState;
 
-pub(super) enum Outcome {
+pub(super) enum SearchOutcome {
     Linearizable,
     NotLinearizable(PartialLinearization),
     LimitReached,
@@ -18,7 +18,7 @@ pub(super) enum Outcome {
 #[derive(Debug)]
 pub(super) struct PartialLinearization {
     /// The first operation that can't be linearized before its response, as an index in the list of operations.
-    pub(super) origin: Option<usize>,
+    pub(super) original_index: Option<usize>,
     /// The distinct states of the key at the end of these linearizations.
     pub(super) registers: Vec<Register>,
     /// The last operations of one of these linearizations, as indexes in the list of operations.
@@ -26,31 +26,31 @@ pub(super) struct PartialLinearization {
 }
 
 /// The maximum number of states in a report.
-const REGISTERS_MAX: usize = 4;
+const MAX_REPORTED_STATES: usize = 4;
 
 /// The maximum number of operations of a partial linearization in a report.
-const ORDER_MAX: usize = 6;
+const MAX_REPORTED_OPERATIONS: usize = 6;
 
 /// A step of a linearization: the index of the step before it, and that of the operation.
-struct Step {
-    before: usize,
-    origin: usize,
+struct LinearizationStep {
+    previous: usize,
+    original_index: usize,
 }
 
-struct Search<'a> {
-    history: &'a History,
-    steps: Vec<Step>,
-    visited: HashSet<State, RandomState>,
+struct LinearizationSearch<'a> {
+    history: &'a KeyHistory,
+    steps: Vec<LinearizationStep>,
+    visited: HashSet<SearchState, RandomState>,
     /// The stack of states to visit, each with its last step.
-    stack: Vec<(State, usize)>,
+    stack: Vec<(SearchState, usize)>,
     /// The latest time up to which a linearization covers all responses, and the last steps of such linearizations.
     furthest: u64,
     ends: Vec<(Register, usize)>,
 }
 
-/// Searches for a linearization, in at most `states_max` states.
-pub(super) fn search(history: &History, states_max: usize) -> Outcome {
-    let mut search = Search {
+/// Searches for a linearization, in at most `max_states` states.
+pub(super) fn search(history: &KeyHistory, max_states: usize) -> SearchOutcome {
+    let mut search = LinearizationSearch {
         history,
         steps: Vec::new(),
         visited: HashSet::default(),
@@ -58,24 +58,24 @@ pub(super) fn search(history: &History, states_max: usize) -> Outcome {
         furthest: 0,
         ends: Vec::new(),
     };
-    search.steps.push(Step { before: 0, origin: usize::MAX });
-    search.stack.push((State::start(history), 0));
+    search.steps.push(LinearizationStep { previous: 0, original_index: usize::MAX });
+    search.stack.push((SearchState::initial(history), 0));
     while let Some((state, step)) = search.stack.pop() {
-        if search.visited.len() >= states_max {
-            return Outcome::LimitReached;
+        if search.visited.len() >= max_states {
+            return SearchOutcome::LimitReached;
         }
         if search.visit(state, step) {
-            return Outcome::Linearizable;
+            return SearchOutcome::Linearizable;
         }
     }
-    Outcome::NotLinearizable(search.partial())
+    SearchOutcome::NotLinearizable(search.partial())
 }
 
-impl<'a> Search<'a> {
+impl<'a> LinearizationSearch<'a> {
     /// Visits a state and pushes its successors. Returns whether the linearization is complete.
-    fn visit(&mut self, mut state: State, mut step: usize) -> bool {
+    fn visit(&mut self, mut state: SearchState, mut step: usize) -> bool {
         let (next, end) = self.linearize_reads(&mut state, &mut step);
-        if state.is_end(self.history) {
+        if state.is_complete(self.history) {
             return true;
         }
         if !self.visited.insert(state.clone()) {
@@ -92,52 +92,52 @@ impl<'a> Search<'a> {
     /// Returns the operations that may come next.
     fn linearize_reads(
         &mut self,
-        state: &mut State,
+        state: &mut SearchState,
         step: &mut usize,
     ) -> (Vec<(u32, &'a Completed)>, u64) {
         loop {
-            let (next, end) = state.next(self.history);
+            let (next, end) = state.candidates(self.history);
             let register = state.register;
             let fits = |completed: &Completed| {
-                register.after(completed.call, completed.answer, completed.invoked)
+                register.apply(completed.call, completed.outcome, completed.invoked)
                     == Some(register)
             };
-            let mut taken = false;
+            let mut progressed = false;
             for (index, completed) in next.iter().filter(|(_, completed)| fits(completed)) {
-                state.take(*index, register);
-                *step = self.step(*step, completed.origin);
-                taken = true;
+                state.linearize(*index, register);
+                *step = self.step(*step, completed.original_index);
+                progressed = true;
             }
-            if !taken {
+            if !progressed {
                 return (next, end);
             }
         }
     }
 
     /// Pending operations are pushed first, and so are tried last: most of them had no effect.
-    fn push_pending(&mut self, state: &State, step: usize, end: u64) {
+    fn push_pending(&mut self, state: &SearchState, step: usize, end: u64) {
         let history = self.history;
         for (kind, group) in history.pending.iter().enumerate() {
             let used = state.used.get(kind).copied().unwrap_or(u16::MAX);
-            let Some(Pending { origin, invoked }) =
+            let Some(Pending { original_index, invoked }) =
                 group.operations.get(usize::from(used)).filter(|pending| pending.invoked <= end)
             else {
                 continue;
             };
-            if let Some(register) = state.register.after_unanswered(group.call, *invoked) {
+            if let Some(register) = state.register.apply_pending(group.call, *invoked) {
                 let mut state = state.clone();
                 state.register = register;
                 if let Some(used) = state.used.get_mut(kind) {
                     *used += 1;
                 }
-                let step = self.step(step, *origin);
+                let step = self.step(step, *original_index);
                 self.stack.push((state, step));
             }
         }
     }
 
     /// The entry may expire before all remaining operations, if its TTL ended before the first of their responses.
-    fn push_expired(&mut self, state: &State, step: usize, end: u64) {
+    fn push_expired(&mut self, state: &SearchState, step: usize, end: u64) {
         if let Some(register) = state.register.expired(end) {
             let mut state = state.clone();
             state.register = register;
@@ -146,27 +146,33 @@ impl<'a> Search<'a> {
     }
 
     /// Completed operations are tried in the order of their responses.
-    fn push_completed(&mut self, state: &State, step: usize, mut next: Vec<(u32, &'a Completed)>) {
+    fn push_completed(
+        &mut self,
+        state: &SearchState,
+        step: usize,
+        mut next: Vec<(u32, &'a Completed)>,
+    ) {
         // Revisions are monotonic, so the put with the lowest one comes first.
-        let least = next.iter().filter_map(|(_, completed)| completed.stored()).min();
+        let min_revision =
+            next.iter().filter_map(|(_, completed)| completed.stored_revision()).min();
         next.retain(|(_, completed)| {
-            completed.stored().is_none_or(|revision| Some(revision) == least)
+            completed.stored_revision().is_none_or(|revision| Some(revision) == min_revision)
         });
         next.sort_by_key(|(_, completed)| std::cmp::Reverse(completed.returned));
         for (index, completed) in next {
             if let Some(register) =
-                state.register.after(completed.call, completed.answer, completed.invoked)
+                state.register.apply(completed.call, completed.outcome, completed.invoked)
             {
                 let mut state = state.clone();
-                state.take(index, register);
-                let step = self.step(step, completed.origin);
+                state.linearize(index, register);
+                let step = self.step(step, completed.original_index);
                 self.stack.push((state, step));
             }
         }
     }
 
-    fn step(&mut self, before: usize, origin: usize) -> usize {
-        self.steps.push(Step { before, origin });
+    fn step(&mut self, previous: usize, original_index: usize) -> usize {
+        self.steps.push(LinearizationStep { previous, original_index });
         self.steps.len() - 1
     }
 
@@ -175,8 +181,8 @@ impl<'a> Search<'a> {
             self.furthest = end;
             self.ends.clear();
         }
-        let new = self.ends.iter().all(|(known, _)| *known != register);
-        if end == self.furthest && new && self.ends.len() < REGISTERS_MAX {
+        let is_new = self.ends.iter().all(|(known, _)| *known != register);
+        if end == self.furthest && is_new && self.ends.len() < MAX_REPORTED_STATES {
             self.ends.push((register, step));
         }
     }
@@ -186,13 +192,15 @@ impl<'a> Search<'a> {
             self.history.completed.iter().find(|completed| completed.returned == self.furthest);
         let mut order = Vec::new();
         let mut at = self.ends.first().map_or(0, |(_, step)| *step);
-        while let Some(step) = self.steps.get(at).filter(|_| at != 0 && order.len() < ORDER_MAX) {
-            order.push(step.origin);
-            at = step.before;
+        while let Some(step) =
+            self.steps.get(at).filter(|_| at != 0 && order.len() < MAX_REPORTED_OPERATIONS)
+        {
+            order.push(step.original_index);
+            at = step.previous;
         }
         order.reverse();
         PartialLinearization {
-            origin: completed.map(|completed| completed.origin),
+            original_index: completed.map(|completed| completed.original_index),
             registers: self.ends.iter().map(|(register, _)| *register).collect(),
             order,
         }

@@ -1,10 +1,11 @@
-//! `State`: a state of the search: the set of operations that are linearized so far, and the resulting state of the key.
+//! `SearchState`: a state of the search: the set of operations that are linearized so far, and the
+//! resulting state of the key.
 
-use super::history::{Completed, History};
+use super::history::{Completed, KeyHistory};
 use super::register::Register;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct State {
+pub(super) struct SearchState {
     /// All completed operations before this index are linearized.
     base: u32,
     /// The indexes after it that are linearized too, ascending.
@@ -14,9 +15,9 @@ pub(super) struct State {
     pub(super) register: Register,
 }
 
-impl State {
-    pub(super) fn start(history: &History) -> State {
-        State {
+impl SearchState {
+    pub(super) fn initial(history: &KeyHistory) -> SearchState {
+        SearchState {
             base: 0,
             ahead: Vec::new(),
             used: vec![0; history.pending.len()],
@@ -25,37 +26,40 @@ impl State {
     }
 
     /// Whether every completed operation is linearized.
-    pub(super) fn is_end(&self, history: &History) -> bool {
+    pub(super) fn is_complete(&self, history: &KeyHistory) -> bool {
         self.base as usize == history.completed.len()
     }
 
     /// The completed operations that may be linearized next: those that were invoked before the first response among the remaining ones.
     /// Also returns the time of that response.
-    pub(super) fn next<'a>(&self, history: &'a History) -> (Vec<(u32, &'a Completed)>, u64) {
-        let mut next = Vec::new();
+    pub(super) fn candidates<'a>(
+        &self,
+        history: &'a KeyHistory,
+    ) -> (Vec<(u32, &'a Completed)>, u64) {
+        let mut candidates = Vec::new();
         let mut end = u64::MAX;
-        let missing = (self.base..).zip(history.completed.iter().skip(self.base as usize));
+        let remaining = (self.base..).zip(history.completed.iter().skip(self.base as usize));
         for (index, completed) in
-            missing.filter(|(index, _)| self.ahead.binary_search(index).is_err())
+            remaining.filter(|(index, _)| self.ahead.binary_search(index).is_err())
         {
             if completed.invoked > end {
                 break;
             }
             end = end.min(completed.returned);
-            next.push((index, completed));
+            candidates.push((index, completed));
         }
-        (next, end)
+        (candidates, end)
     }
 
     /// Linearizes a completed operation.
-    pub(super) fn take(&mut self, index: u32, register: Register) {
+    pub(super) fn linearize(&mut self, index: u32, register: Register) {
         self.register = register;
         if let Err(at) = self.ahead.binary_search(&index) {
             self.ahead.insert(at, index);
         }
-        let passed =
+        let contiguous =
             self.ahead.iter().zip(self.base..).take_while(|(ahead, base)| *ahead == base).count();
-        self.ahead.drain(..passed);
-        self.base += u32::try_from(passed).unwrap_or(u32::MAX);
+        self.ahead.drain(..contiguous);
+        self.base += u32::try_from(contiguous).unwrap_or(u32::MAX);
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use super::history::History;
-use super::operation::{Answer, Call, Operation};
+use super::history::KeyHistory;
+use super::operation::{Call, Operation, OperationOutcome};
 use super::register::Register;
 use super::search::PartialLinearization;
 
@@ -21,26 +21,27 @@ pub(crate) struct Violation {
     /// The put that wrote the value or the revision in the result.
     writer: Option<Operation>,
     operations: usize,
-    unanswered: usize,
+    pending: usize,
 }
 
 /// The maximum number of concurrent operations in the report.
-const CONCURRENT_MAX: usize = 16;
+const MAX_REPORTED_CONCURRENT: usize = 16;
 
 impl Violation {
-    pub(super) fn of(
+    pub(super) fn new(
         key: &str,
         operations: &[&Operation],
-        history: &History,
+        history: &KeyHistory,
         partial: &PartialLinearization,
     ) -> Violation {
-        let at = |origin: &usize| operations.get(*origin).map(|operation| (*operation).clone());
-        let offender = partial.origin.as_ref().and_then(at);
-        let concurrent = operations.iter().enumerate().filter(|(origin, operation)| {
-            offender.as_ref().is_some_and(|offender| overlap(operation, offender))
-                && partial.origin != Some(*origin)
-                && !partial.order.contains(origin)
-                && operation.answer != Answer::NotApplied
+        let operation_at =
+            |index: &usize| operations.get(*index).map(|operation| (*operation).clone());
+        let offender = partial.original_index.as_ref().and_then(operation_at);
+        let concurrent = operations.iter().enumerate().filter(|(index, operation)| {
+            offender.as_ref().is_some_and(|offender| overlaps(operation, offender))
+                && partial.original_index != Some(*index)
+                && !partial.order.contains(index)
+                && operation.outcome != OperationOutcome::NotApplied
         });
         Violation {
             key: key.to_owned(),
@@ -48,29 +49,31 @@ impl Violation {
             writer: offender.as_ref().and_then(|offender| writer(operations, offender)),
             offender,
             registers: partial.registers.clone(),
-            before: partial.order.iter().filter_map(at).collect(),
+            before: partial.order.iter().filter_map(operation_at).collect(),
             operations: operations.len(),
-            unanswered: history.pending.iter().map(|group| group.operations.len()).sum(),
+            pending: history.pending.iter().map(|group| group.operations.len()).sum(),
         }
     }
 }
 
 /// Whether two operations were concurrent. A pending operation is concurrent with everything after it; here it counts only if it was
 /// invoked while the other one ran.
-fn overlap(operation: &Operation, offender: &Operation) -> bool {
-    let ended = operation.end().unwrap_or(operation.returned);
+fn overlaps(operation: &Operation, offender: &Operation) -> bool {
+    let ended = operation.response_time().unwrap_or(operation.returned);
     operation.invoked <= offender.returned && ended >= offender.invoked
 }
 
 /// The put that wrote the value or the revision in the offender's result.
 fn writer(operations: &[&Operation], offender: &Operation) -> Option<Operation> {
     let is_writer =
-        |operation: &Operation| match (offender.answer, operation.call, operation.answer) {
-            (Answer::Found { value, .. }, Call::Put { value: written, .. }, _) => value == written,
+        |operation: &Operation| match (offender.outcome, operation.call, operation.outcome) {
+            (OperationOutcome::Found { value, .. }, Call::Put { value: written, .. }, _) => {
+                value == written
+            }
             (
-                Answer::Refused { current: Some(current) },
+                OperationOutcome::PreconditionFailed { current: Some(current) },
                 Call::Put { .. },
-                Answer::Stored { revision, .. },
+                OperationOutcome::Stored { revision, .. },
             ) => current == revision,
             _ => false,
         };
@@ -82,7 +85,7 @@ impl fmt::Display for Violation {
         write!(
             f,
             "{}: no order of its {} operations explains the answers ({} without one)",
-            self.key, self.operations, self.unanswered
+            self.key, self.operations, self.pending
         )?;
         for operation in &self.before {
             write!(f, "\n      {operation}")?;
@@ -103,11 +106,11 @@ impl fmt::Display for Violation {
         if !self.concurrent.is_empty() {
             f.write_str("\n    at the same time")?;
         }
-        for operation in self.concurrent.iter().take(CONCURRENT_MAX) {
+        for operation in self.concurrent.iter().take(MAX_REPORTED_CONCURRENT) {
             write!(f, "\n      {operation}")?;
         }
-        if self.concurrent.len() > CONCURRENT_MAX {
-            write!(f, "\n      and {} more", self.concurrent.len() - CONCURRENT_MAX)?;
+        if self.concurrent.len() > MAX_REPORTED_CONCURRENT {
+            write!(f, "\n      and {} more", self.concurrent.len() - MAX_REPORTED_CONCURRENT)?;
         }
         Ok(())
     }

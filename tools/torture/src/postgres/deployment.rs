@@ -1,8 +1,9 @@
-//! `Deployment`: two kvstore nodes over one PostgreSQL and one Redis. Each node is connected through proxies that inject network faults.
+//! `PostgresDeployment`: two kvstore nodes over one PostgreSQL and one Redis. Each node is
+//! connected through proxies that inject network faults.
 
 use anyhow::Context as _;
 use kvstore_client::Client;
-use kvstore_testkit::{Launch, Postgres, PostgresOptions, Proxy, Redis, Syncing};
+use kvstore_testkit::{Launch, Postgres, PostgresOptions, Proxy, Redis, SyncMode};
 use tokio::task::block_in_place;
 
 use crate::server::Server;
@@ -16,84 +17,85 @@ pub(crate) enum Cache {
 }
 
 /// A running deployment, stopped when it is dropped.
-pub(crate) struct Deployment {
+pub(crate) struct PostgresDeployment {
     pub(crate) database: Database,
     pub(crate) redis: Redis,
-    pub(super) nodes: Vec<Node>,
+    pub(super) nodes: Vec<PostgresNode>,
 }
 
 pub(crate) enum Database {
     /// Started by the test, which may kill it.
-    Started(Postgres),
+    Managed(Postgres),
     /// Given by the user (`--database-url`). No faults are injected into it.
-    Given,
+    External,
 }
 
 /// A kvstore node and its proxies.
-pub(super) struct Node {
+pub(super) struct PostgresNode {
     launch: Launch,
     /// `None` while the node is down.
     pub(super) server: Option<Server>,
     pub(super) client: Client,
     /// The proxy to PostgreSQL; `None` if the database was given.
-    pub(super) to_postgres: Option<Proxy>,
-    pub(super) to_redis: Proxy,
+    pub(super) postgres_proxy: Option<Proxy>,
+    pub(super) redis_proxy: Proxy,
 }
 
 const NODES: usize = 2;
 
-impl Deployment {
+impl PostgresDeployment {
     /// Starts the deployment. `given` is the URL of an existing database to use instead of a new PostgreSQL.
     pub(crate) async fn start(
         setup: &Setup,
         name: &str,
         cache: Cache,
-        given: Option<&str>,
-    ) -> anyhow::Result<Deployment> {
-        let (database, own_url) = match given {
-            Some(_) => (Database::Given, None),
+        external_url: Option<&str>,
+    ) -> anyhow::Result<PostgresDeployment> {
+        let (database, managed_url) = match external_url {
+            Some(_) => (Database::External, None),
             None => {
                 let postgres = block_in_place(|| {
                     Postgres::start(PostgresOptions {
-                        syncing: Syncing::On,
+                        sync_mode: SyncMode::On,
                         ..PostgresOptions::default()
                     })
                 })?;
                 let url = block_in_place(|| postgres.database())?;
-                (Database::Started(postgres), Some(url))
+                (Database::Managed(postgres), Some(url))
             }
         };
         let redis = block_in_place(|| Redis::start(&[]))?;
-        let mut deployment = Deployment { database, redis, nodes: Vec::new() };
+        let mut deployment = PostgresDeployment { database, redis, nodes: Vec::new() };
         for number in 1..=NODES {
-            let (to_postgres, url) = match (&deployment.database, &own_url, given) {
-                (Database::Started(postgres), Some(url), _) => {
-                    let link = Proxy::start(postgres.port())?;
+            let (postgres_proxy, url) = match (&deployment.database, &managed_url, external_url) {
+                (Database::Managed(postgres), Some(url), _) => {
+                    let proxy = Proxy::start(postgres.port())?;
                     let url = url
-                        .replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
-                    (Some(link), url)
+                        .replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
+                    (Some(proxy), url)
                 }
-                (_, _, given) => (None, given.context("a database")?.to_owned()),
+                (_, _, external_url) => (None, external_url.context("a database")?.to_owned()),
             };
-            let to_redis = Proxy::start(deployment.redis.port())?;
+            let redis_proxy = Proxy::start(deployment.redis.port())?;
             let mut launch = setup.launch(&format!("{name}-node-{number}"))?;
             launch.environment.extend([
                 ("KVSTORE_STORAGE", "postgres".into()),
                 ("KVSTORE_DATABASE_URL", url.into()),
             ]);
             if cache == Cache::On {
-                launch
-                    .environment
-                    .insert("REDIS_URL", format!("redis://127.0.0.1:{}", to_redis.port()).into());
+                launch.environment.insert(
+                    "REDIS_URL",
+                    format!("redis://127.0.0.1:{}", redis_proxy.port()).into(),
+                );
             }
             let server = Server::start(&launch).await?;
             let client = server.client.clone();
-            deployment.nodes.push(Node {
+            deployment.nodes.push(PostgresNode {
                 launch,
                 server: Some(server),
                 client,
-                to_postgres,
-                to_redis,
+                postgres_proxy,
+                redis_proxy,
             });
         }
         Ok(deployment)
@@ -104,23 +106,23 @@ impl Deployment {
         self.nodes.iter().map(|node| node.client.clone()).collect()
     }
 
-    pub(super) fn node(&mut self, index: usize) -> anyhow::Result<&mut Node> {
+    pub(super) fn node(&mut self, index: usize) -> anyhow::Result<&mut PostgresNode> {
         self.nodes.get_mut(index).context("no such node")
     }
 
     /// Stops the nodes gracefully (SIGTERM).
-    pub(crate) async fn stop(mut self, faults: &mut Vec<String>) -> anyhow::Result<()> {
+    pub(crate) async fn stop(mut self, violations: &mut Vec<String>) -> anyhow::Result<()> {
         for node in &mut self.nodes {
             let status = node.server.take().context("a node that does not run")?.stop().await?;
             if !status.success() {
-                faults.push(format!("a node ended with {status} on SIGTERM"));
+                violations.push(format!("a node ended with {status} on SIGTERM"));
             }
         }
         Ok(())
     }
 }
 
-impl Node {
+impl PostgresNode {
     pub(super) fn running(&self) -> anyhow::Result<&Server> {
         self.server.as_ref().context("the node does not run")
     }

@@ -8,17 +8,17 @@ use std::time::Duration;
 use rand::seq::SliceRandom as _;
 use tokio::time::Instant;
 
-use super::deployment::{Cache, Database, Deployment};
+use super::deployment::{Cache, Database, PostgresDeployment};
 use super::injected_fault::InjectedFault;
-use crate::histories::{Coverage, Recording, Span, Tally, plan, random};
-use crate::summary::{Report, say};
+use crate::histories::{Coverage, FaultSpan, HistoryStats, Recording, plan, random_duration};
+use crate::summary::{TestReport, print_line};
 
 /// The minimum length of a history.
-const HISTORY: Duration = Duration::from_secs(20);
+const MIN_HISTORY_DURATION: Duration = Duration::from_secs(20);
 
 /// The length of a fault, and the time between two faults.
 const FAULT_MS: std::ops::Range<u64> = 300..2_500;
-const BETWEEN_MS: std::ops::Range<u64> = 300..1_500;
+const FAULT_INTERVAL_MS: std::ops::Range<u64> = 300..1_500;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 1_000, during_faults: 100 };
 
@@ -26,12 +26,13 @@ const COVERAGE_MIN: Coverage = Coverage { successes: 1_000, during_faults: 100 }
 const PROGRESS_EVERY: u32 = 10;
 
 pub(super) async fn run(
-    deployment: &mut Deployment,
+    deployment: &mut PostgresDeployment,
     cache: Cache,
     histories: u32,
-    keep: &Path,
-) -> anyhow::Result<Report> {
-    let (mut faults, mut tally, mut injected) = (Vec::new(), Tally::default(), BTreeMap::new());
+    output_dir: &Path,
+) -> anyhow::Result<TestReport> {
+    let (mut violations, mut stats, mut injected) =
+        (Vec::new(), HistoryStats::default(), BTreeMap::new());
     for history in 1..=histories {
         let recording = Recording::start(plan(deployment.clients(), history)?);
         let spans = inject_faults(
@@ -41,31 +42,31 @@ pub(super) async fn run(
             &mut injected,
         )
         .await?;
-        let record = recording.end().await;
-        tally.add(record.judge(
+        let record = recording.finish().await;
+        stats.add(record.verify(
             &spans,
             COVERAGE_MIN,
-            &keep.join(format!("history-{history}.txt")),
-            &mut faults,
+            &output_dir.join(format!("history-{history}.txt")),
+            &mut violations,
         ));
-        if !faults.is_empty() {
+        if !violations.is_empty() {
             break;
         }
         if history % PROGRESS_EVERY == 0 {
-            say(&format!("histories: {history} of {histories}"));
+            print_line(&format!("histories: {history} of {histories}"));
         }
     }
     let injected: Vec<String> =
         injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
-    Ok(Report::of(
-        faults,
-        format!("{}; {}; all are linearizable", tally.text(), injected.join(", ")),
+    Ok(TestReport::new(
+        violations,
+        format!("{}; {}; all are linearizable", stats.summary(), injected.join(", ")),
     ))
 }
 
 /// The faults of a history: with a cache all faults of Redis, otherwise those of the nodes; and one more, chosen at random.
 fn planned(
-    deployment: &Deployment,
+    deployment: &PostgresDeployment,
     cache: Cache,
     history: u32,
 ) -> anyhow::Result<Vec<InjectedFault>> {
@@ -75,28 +76,33 @@ fn planned(
         InjectedFault::REDIS.to_vec()
     };
     planned.push(match (&deployment.database, history % 3) {
-        (Database::Given, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
-        (Database::Started(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
+        (Database::External, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
+        (Database::Managed(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
     });
     planned.shuffle(&mut rand::rng());
     Ok(planned)
 }
 
 async fn inject_faults(
-    deployment: &mut Deployment,
+    deployment: &mut PostgresDeployment,
     planned: &[InjectedFault],
     recording: &Recording,
     injected: &mut BTreeMap<InjectedFault, u32>,
-) -> anyhow::Result<Vec<Span>> {
-    let began = Instant::now();
+) -> anyhow::Result<Vec<FaultSpan>> {
+    let started_at = Instant::now();
     let mut spans = Vec::new();
     for fault in planned {
-        tokio::time::sleep(random(BETWEEN_MS)).await;
+        tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
         let from = recording.now();
         fault.inject(deployment, FAULT_MS).await?;
-        spans.push(Span { from, to: recording.now() });
+        spans.push(FaultSpan { from, to: recording.now() });
         *injected.entry(*fault).or_default() += 1;
     }
-    tokio::time::sleep(HISTORY.saturating_sub(began.elapsed()).max(random(BETWEEN_MS))).await;
+    tokio::time::sleep(
+        MIN_HISTORY_DURATION
+            .saturating_sub(started_at.elapsed())
+            .max(random_duration(FAULT_INTERVAL_MS)),
+    )
+    .await;
     Ok(spans)
 }

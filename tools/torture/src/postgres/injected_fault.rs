@@ -12,8 +12,8 @@ use rand::seq::IndexedRandom as _;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use super::deployment::{Database, Deployment};
-use crate::histories::random;
+use super::deployment::{Database, PostgresDeployment};
+use crate::histories::random_duration;
 
 /// A fault, which ends after a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,65 +65,67 @@ impl InjectedFault {
     /// Injects the fault, waits for a random time within `length` (in milliseconds), and ends the fault.
     pub(super) async fn inject(
         self,
-        deployment: &mut Deployment,
-        length: std::ops::Range<u64>,
+        deployment: &mut PostgresDeployment,
+        duration: std::ops::Range<u64>,
     ) -> anyhow::Result<()> {
         let index = rand::rng().random_range(0..deployment.nodes.len());
-        let length = random(length);
+        let duration = random_duration(duration);
         match self {
             Self::PostgresKilled => {
-                let postgres = started_postgres(deployment)?;
+                let postgres = managed_postgres(deployment)?;
                 block_in_place(|| postgres.kill())?;
-                tokio::time::sleep(length).await;
-                block_in_place(|| postgres.start_again())
+                tokio::time::sleep(duration).await;
+                block_in_place(|| postgres.restart())
             }
-            // `start_again` shuts down a running server in immediate mode.
+            // `restart` shuts down a running server in immediate mode.
             Self::PostgresRestarted => {
-                let postgres = started_postgres(deployment)?;
-                block_in_place(|| postgres.start_again())
+                let postgres = managed_postgres(deployment)?;
+                block_in_place(|| postgres.restart())
             }
-            Self::ResponsesLost => lose_responses(link(deployment, index)?, length).await,
+            Self::ResponsesLost => {
+                lose_responses(postgres_proxy(deployment, index)?, duration).await
+            }
             Self::PostgresPartitioned => {
-                let link = link(deployment, index)?;
-                link.set(Direction::ToServer, Flow::Hold);
-                tokio::time::sleep(length).await;
-                link.heal();
+                let proxy = postgres_proxy(deployment, index)?;
+                proxy.set(Direction::ToServer, Flow::Hold);
+                tokio::time::sleep(duration).await;
+                proxy.heal();
                 // The delayed data is stale, so the connections are closed.
-                link.cut();
+                proxy.cut();
                 Ok(())
             }
             Self::NodeKilled => {
                 deployment.node(index)?.kill().await?;
-                tokio::time::sleep(length).await;
+                tokio::time::sleep(duration).await;
                 deployment.node(index)?.start().await
             }
             Self::NodePaused => {
                 deployment.node(index)?.running()?.process.signal(Signal::STOP)?;
-                tokio::time::sleep(length).await;
+                tokio::time::sleep(duration).await;
                 deployment.node(index)?.running()?.process.signal(Signal::CONT)
             }
             Self::RedisKilled => {
                 block_in_place(|| deployment.redis.kill())?;
-                tokio::time::sleep(length).await;
-                block_in_place(|| deployment.redis.start_again())
+                tokio::time::sleep(duration).await;
+                block_in_place(|| deployment.redis.restart())
             }
             Self::RedisPaused => {
                 deployment.redis.signal(Signal::STOP)?;
-                tokio::time::sleep(length).await;
+                tokio::time::sleep(duration).await;
                 deployment.redis.signal(Signal::CONT)
             }
             Self::RedisFlushed => send_command(&deployment.redis, "FLUSHALL"),
             Self::RedisSaved => send_command(&deployment.redis, "SAVE"),
             Self::RedisRefused => {
-                deployment.node(index)?.to_redis.refuse();
-                tokio::time::sleep(length).await;
-                deployment.node(index)?.to_redis.heal();
+                deployment.node(index)?.redis_proxy.refuse();
+                tokio::time::sleep(duration).await;
+                deployment.node(index)?.redis_proxy.heal();
                 Ok(())
             }
             Self::RedisPartitioned => {
-                deployment.node(index)?.to_redis.set_both(Flow::Hold);
-                tokio::time::sleep(length).await;
-                deployment.node(index)?.to_redis.heal();
+                deployment.node(index)?.redis_proxy.set_both(Flow::Hold);
+                tokio::time::sleep(duration).await;
+                deployment.node(index)?.redis_proxy.heal();
                 Ok(())
             }
         }
@@ -135,18 +137,18 @@ impl InjectedFault {
     }
 }
 
-fn started_postgres(deployment: &Deployment) -> anyhow::Result<&Postgres> {
+fn managed_postgres(deployment: &PostgresDeployment) -> anyhow::Result<&Postgres> {
     match &deployment.database {
-        Database::Started(postgres) => Ok(postgres),
-        Database::Given => anyhow::bail!("a database that was given is not broken"),
+        Database::Managed(postgres) => Ok(postgres),
+        Database::External => anyhow::bail!("a database that was given is not broken"),
     }
 }
 
 /// The proxy between PostgreSQL and a node.
-fn link(deployment: &mut Deployment, index: usize) -> anyhow::Result<&Proxy> {
+fn postgres_proxy(deployment: &mut PostgresDeployment, index: usize) -> anyhow::Result<&Proxy> {
     deployment
         .node(index)?
-        .to_postgres
+        .postgres_proxy
         .as_ref()
         .context("a database that was given has no link to break")
 }
@@ -156,31 +158,31 @@ fn link(deployment: &mut Deployment, index: usize) -> anyhow::Result<&Proxy> {
 const LOST_MS: std::ops::Range<u64> = 5..30;
 const DELIVERED_MS: std::ops::Range<u64> = 30..150;
 
-async fn lose_responses(link: &Proxy, length: Duration) -> anyhow::Result<()> {
-    let end = Instant::now() + length;
-    while Instant::now() < end {
-        link.set(Direction::ToClient, Flow::CutAtNext);
-        tokio::time::sleep(random(LOST_MS)).await;
-        link.heal();
-        tokio::time::sleep(random(DELIVERED_MS)).await;
+async fn lose_responses(proxy: &Proxy, duration: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + duration;
+    while Instant::now() < deadline {
+        proxy.set(Direction::ToClient, Flow::CutAtNext);
+        tokio::time::sleep(random_duration(LOST_MS)).await;
+        proxy.heal();
+        tokio::time::sleep(random_duration(DELIVERED_MS)).await;
     }
     Ok(())
 }
 
-const REDIS_ANSWER_MAX: Duration = Duration::from_secs(10);
+const REDIS_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a command to Redis and expects the reply OK.
 fn send_command(redis: &Redis, command: &str) -> anyhow::Result<()> {
     block_in_place(|| {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, redis.port()))?;
-        stream.set_read_timeout(Some(REDIS_ANSWER_MAX))?;
+        stream.set_read_timeout(Some(REDIS_REPLY_TIMEOUT))?;
         stream.write_all(format!("{command}\r\n").as_bytes())?;
-        let mut answer = [0; 5];
-        stream.read_exact(&mut answer)?;
+        let mut reply = [0; 5];
+        stream.read_exact(&mut reply)?;
         anyhow::ensure!(
-            answer == *b"+OK\r\n",
+            reply == *b"+OK\r\n",
             "Redis answers {command} with {:?}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&reply)
         );
         Ok(())
     })

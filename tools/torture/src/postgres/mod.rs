@@ -9,9 +9,9 @@ mod restarts;
 use clap::Args;
 
 use crate::setup::Setup;
-use crate::summary::{Report, Summary};
+use crate::summary::{Summary, TestReport};
 pub(crate) use deployment::Cache;
-use deployment::Deployment;
+use deployment::PostgresDeployment;
 
 /// Options of `postgres`.
 #[derive(Debug, Args)]
@@ -31,28 +31,32 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary) {
-    let is_given = options.database_url.is_some();
+    let is_external = options.database_url.is_some();
     for cache in &options.cache {
         let (restarts, histories) = match cache {
             Cache::Off => (("restarts, no cache", "cycles, no cache"), "histories, no cache"),
             Cache::On => (("restarts", "cycles"), "histories"),
         };
         if options.restarts > 0 {
-            let restarts = if is_given { restarts.1 } else { restarts.0 };
+            let restarts = if is_external { restarts.1 } else { restarts.0 };
             summary.add(restarts, run_restarts(setup, options, *cache).await);
         }
         if options.histories > 0 {
             summary.add(histories, run_histories(setup, options, *cache).await);
         }
     }
-    if is_given {
-        let why = "the database was given, so neither it nor the links to it were broken";
-        summary.add("failures of PostgreSQL", Ok(Report::NotRun(why.to_owned())));
+    if is_external {
+        let reason = "the database was given, so neither it nor the links to it were broken";
+        summary.add("failures of PostgreSQL", Ok(TestReport::NotRun(reason.to_owned())));
     }
 }
 
-async fn run_restarts(setup: &Setup, options: &Options, cache: Cache) -> anyhow::Result<Report> {
-    let mut deployment = Deployment::start(
+async fn run_restarts(
+    setup: &Setup,
+    options: &Options,
+    cache: Cache,
+) -> anyhow::Result<TestReport> {
+    let mut deployment = PostgresDeployment::start(
         setup,
         &format!("restarts-{cache:?}"),
         cache,
@@ -60,13 +64,17 @@ async fn run_restarts(setup: &Setup, options: &Options, cache: Cache) -> anyhow:
     )
     .await?;
     // The restarts are divided among the values of `--cache`.
-    let share = options.restarts.div_ceil(u32::try_from(options.cache.len().max(1))?);
-    let report = restarts::run(&mut deployment, share).await?;
+    let restarts_per_mode = options.restarts.div_ceil(u32::try_from(options.cache.len().max(1))?);
+    let report = restarts::run(&mut deployment, restarts_per_mode).await?;
     finish(deployment, report).await
 }
 
-async fn run_histories(setup: &Setup, options: &Options, cache: Cache) -> anyhow::Result<Report> {
-    let mut deployment = Deployment::start(
+async fn run_histories(
+    setup: &Setup,
+    options: &Options,
+    cache: Cache,
+) -> anyhow::Result<TestReport> {
+    let mut deployment = PostgresDeployment::start(
         setup,
         &format!("histories-{cache:?}"),
         cache,
@@ -78,8 +86,8 @@ async fn run_histories(setup: &Setup, options: &Options, cache: Cache) -> anyhow
 }
 
 /// Stops the deployment. A node that does not exit cleanly is a fault.
-async fn finish(deployment: Deployment, report: Report) -> anyhow::Result<Report> {
-    let mut faults = Vec::new();
-    deployment.stop(&mut faults).await?;
-    Ok(report.with(faults))
+async fn finish(deployment: PostgresDeployment, report: TestReport) -> anyhow::Result<TestReport> {
+    let mut violations = Vec::new();
+    deployment.stop(&mut violations).await?;
+    Ok(report.with_violations(violations))
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::time::Instant;
 
-use super::deployment::{Database, Deployment};
+use super::deployment::{Database, PostgresDeployment};
 use super::injected_fault::InjectedFault;
-use crate::round::{ALL_KINDS_MAX, Rounds};
-use crate::summary::{Report, say};
-use crate::workload::Load;
+use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
+use crate::summary::{TestReport, print_line};
+use crate::workload::RunningLoad;
 use crate::{histories, observe};
 
 /// The time before the first fault and between two faults.
@@ -25,27 +25,30 @@ const PROGRESS_EVERY: u32 = 10;
 
 /// The results of the cycles so far.
 #[derive(Default)]
-struct Cycles {
-    rounds: Rounds,
+struct RestartCycles {
+    rounds: RoundRunner,
     injected: BTreeMap<InjectedFault, u32>,
     /// Requests acknowledged during faults of other components than PostgreSQL.
     during_faults: u64,
     /// The longest recovery: from the start of PostgreSQL until all kinds of writes succeeded.
-    slowest: Duration,
+    slowest_recovery: Duration,
 }
 
-pub(super) async fn run(deployment: &mut Deployment, restarts: u32) -> anyhow::Result<Report> {
-    let mut cycles = Cycles::default();
+pub(super) async fn run(
+    deployment: &mut PostgresDeployment,
+    restarts: u32,
+) -> anyhow::Result<TestReport> {
+    let mut cycles = RestartCycles::default();
     if let Some(client) = deployment.clients().first() {
         observe::clear(client).await?;
     }
     for cycle in 1..=restarts {
         cycles.cycle(deployment, cycle).await?;
-        if !cycles.rounds.faults.is_empty() {
+        if !cycles.rounds.violations.is_empty() {
             break;
         }
         if cycle % PROGRESS_EVERY == 0 {
-            say(&format!(
+            print_line(&format!(
                 "restarts: {cycle} of {restarts}, {} requests acknowledged",
                 cycles.rounds.counts.total()
             ));
@@ -54,21 +57,25 @@ pub(super) async fn run(deployment: &mut Deployment, restarts: u32) -> anyhow::R
     cycles.report(deployment, restarts)
 }
 
-impl Cycles {
-    async fn cycle(&mut self, deployment: &mut Deployment, cycle: u32) -> anyhow::Result<()> {
+impl RestartCycles {
+    async fn cycle(
+        &mut self,
+        deployment: &mut PostgresDeployment,
+        cycle: u32,
+    ) -> anyhow::Result<()> {
         let clients = deployment.clients();
-        let load = self.rounds.load(&clients);
-        Rounds::until_all_kinds(&load, histories::random(LOAD_MS)).await?;
-        let beside = match (cycle % 3, &deployment.database) {
-            (0, _) | (1, Database::Given) => InjectedFault::one_of(&InjectedFault::NODES)?,
-            (1, Database::Started(_)) => InjectedFault::ResponsesLost,
+        let load = self.rounds.start_load(&clients);
+        RoundRunner::wait_for_all_kinds(&load, histories::random_duration(LOAD_MS)).await?;
+        let secondary_fault = match (cycle % 3, &deployment.database) {
+            (0, _) | (1, Database::External) => InjectedFault::one_of(&InjectedFault::NODES)?,
+            (1, Database::Managed(_)) => InjectedFault::ResponsesLost,
             _ => InjectedFault::one_of(&InjectedFault::REDIS)?,
         };
         let before = load.shared.counts.total();
-        self.inject(deployment, beside).await?;
+        self.inject(deployment, secondary_fault).await?;
         self.during_faults += load.shared.counts.total() - before;
-        tokio::time::sleep(histories::random(LOAD_MS)).await;
-        if matches!(deployment.database, Database::Started(_)) {
+        tokio::time::sleep(histories::random_duration(LOAD_MS)).await;
+        if matches!(deployment.database, Database::Managed(_)) {
             self.inject(
                 deployment,
                 if cycle % 4 < 2 {
@@ -80,15 +87,15 @@ impl Cycles {
             .await?;
         }
         self.recover(&load).await?;
-        let ops = self.rounds.drained(load).await?;
+        let ops = self.rounds.drain_load(load).await?;
         let reader = clients.get(cycle as usize % clients.len().max(1)).context("no nodes")?;
         self.rounds.check(reader, cycle, &ops).await?;
-        self.rounds.check_repeats(reader, cycle).await
+        self.rounds.check_retries(reader, cycle).await
     }
 
     async fn inject(
         &mut self,
-        deployment: &mut Deployment,
+        deployment: &mut PostgresDeployment,
         fault: InjectedFault,
     ) -> anyhow::Result<()> {
         fault.inject(deployment, FAULT_MS).await?;
@@ -97,43 +104,54 @@ impl Cycles {
     }
 
     /// Waits until all kinds of writes succeed again, without intervention.
-    async fn recover(&mut self, load: &Load) -> anyhow::Result<()> {
-        let began = Instant::now();
-        Rounds::until_all_kinds_since(load, &load.shared.counts.copy(), ALL_KINDS_MAX).await?;
-        self.slowest = self.slowest.max(began.elapsed());
+    async fn recover(&mut self, load: &RunningLoad) -> anyhow::Result<()> {
+        let started_at = Instant::now();
+        RoundRunner::wait_for_all_kinds_since(
+            load,
+            &load.shared.counts.snapshot(),
+            ALL_KINDS_TIMEOUT,
+        )
+        .await?;
+        self.slowest_recovery = self.slowest_recovery.max(started_at.elapsed());
         Ok(())
     }
 
-    fn report(mut self, deployment: &Deployment, restarts: u32) -> anyhow::Result<Report> {
-        let of = |fault: &InjectedFault| self.injected.get(fault).copied().unwrap_or_default();
-        let database = of(&InjectedFault::PostgresKilled) + of(&InjectedFault::PostgresRestarted);
-        if matches!(deployment.database, Database::Started(_))
-            && database < restarts
-            && self.rounds.faults.is_empty()
+    fn report(
+        mut self,
+        deployment: &PostgresDeployment,
+        restarts: u32,
+    ) -> anyhow::Result<TestReport> {
+        let count_of =
+            |fault: &InjectedFault| self.injected.get(fault).copied().unwrap_or_default();
+        let database_restarts =
+            count_of(&InjectedFault::PostgresKilled) + count_of(&InjectedFault::PostgresRestarted);
+        if matches!(deployment.database, Database::Managed(_))
+            && database_restarts < restarts
+            && self.rounds.violations.is_empty()
         {
-            self.rounds.faults.push(format!(
-                "PostgreSQL was to be restarted {restarts} times, and was {database} times"
+            self.rounds.violations.push(format!(
+                "PostgreSQL was to be restarted {restarts} times, and was {database_restarts} times"
             ));
         }
         if self.during_faults == 0 {
-            self.rounds.faults.push(
+            self.rounds.violations.push(
                 "nothing was acknowledged while something beside PostgreSQL was broken".to_owned(),
             );
         }
         let injected: Vec<String> =
             self.injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
-        let since = if matches!(deployment.database, Database::Started(_)) {
+        let since = if matches!(deployment.database, Database::Managed(_)) {
             "PostgreSQL's start"
         } else {
             "the end of a fault"
         };
-        let counted = format!(
+        let summary = format!(
             "{}; all kinds of writes back within {:.2?} of {since}; {}; {} of them while something beside it was broken",
             injected.join(", "),
-            self.slowest,
-            self.rounds.text(),
+            self.slowest_recovery,
+            self.rounds.summary(),
             self.during_faults
         );
-        Ok(Report::of(self.rounds.faults, counted))
+        Ok(TestReport::new(self.rounds.violations, summary))
     }
 }

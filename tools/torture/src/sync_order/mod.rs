@@ -1,7 +1,7 @@
 //! Fsync before acknowledgement: the server runs under strace, and the trace must show that each write was synced before its response was
 //! sent. As a self-test, the check must fail on the same trace without its syncs.
 
-mod analyse;
+mod analyze;
 #[cfg(test)]
 mod tests;
 mod trace;
@@ -17,18 +17,18 @@ use tokio::task::JoinSet;
 
 use crate::server::Server;
 use crate::setup::Setup;
-use crate::summary::{Report, not_run};
+use crate::summary::{TestReport, not_run};
 use crate::workload::request;
-use analyse::Verdict;
+use analyze::TraceAnalysis;
 
 /// The number of sequential writes. Every fifth one is followed by a delete and a batch.
-const SEQUENTIAL: usize = 60;
+const SEQUENTIAL_WRITES: usize = 60;
 
 /// The number of concurrent tasks, and of writes per task.
 const TASKS: usize = 16;
-const WRITES: usize = 20;
+const WRITES_PER_TASK: usize = 20;
 
-pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
+pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     match tokio::process::Command::new("strace")
         .args(["-f", "true"])
         .stdout(Stdio::null())
@@ -44,31 +44,31 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
     let mut launch = setup.launch("sync")?;
     launch.wrapper = strace(&trace);
     let server = Server::start(&launch).await?;
-    let acknowledged = write(&server.client).await?;
+    let acknowledged = send_writes(&server.client).await?;
     server.stop().await?;
     let text = std::fs::read(&trace).context("the trace cannot be read")?;
     let text = String::from_utf8_lossy(&text);
-    let verdict = analyse::analyse(&text);
-    let mut faults = verdict.faults.clone();
-    if verdict.covered + verdict.faults.len() != acknowledged {
-        faults.push(format!(
+    let analysis = analyze::analyze(&text);
+    let mut violations = analysis.violations.clone();
+    if analysis.covered + analysis.violations.len() != acknowledged {
+        violations.push(format!(
             "{acknowledged} writes were acknowledged, and the trace shows {}",
-            verdict.covered + verdict.faults.len()
+            analysis.covered + analysis.violations.len()
         ));
     }
-    faults.extend(self_test(&text, &verdict));
-    let counted = format!(
+    violations.extend(self_test(&text, &analysis));
+    let summary = format!(
         "{} acknowledgements, each after a sync that covers it ({} syncs); a trace without syncs was rejected",
-        verdict.covered, verdict.syncs
+        analysis.covered, analysis.syncs
     );
-    Ok(Report::of(faults, counted))
+    Ok(TestReport::new(violations, summary))
 }
 
 /// The strace command. `-s` avoids truncated strings, since keys are searched in the data of log writes and in the `KV-Key` headers;
 /// `-D` keeps the server our child process; `-yy` prints paths and sockets.
 fn strace(trace: &Path) -> Vec<OsString> {
     let calls = "trace=write,pwrite64,writev,pwritev,pwritev2,sendto,sendmsg,fsync,fdatasync,sync_file_range,msync";
-    let mut words: Vec<OsString> = [
+    let mut arguments: Vec<OsString> = [
         "strace",
         "-D",
         "-f",
@@ -84,14 +84,14 @@ fn strace(trace: &Path) -> Vec<OsString> {
     ]
     .map(OsString::from)
     .into();
-    words.push(trace.as_os_str().to_owned());
-    words
+    arguments.push(trace.as_os_str().to_owned());
+    arguments
 }
 
 /// Writes unique keys. Returns the number of acknowledged requests.
-async fn write(client: &Client) -> anyhow::Result<usize> {
+async fn send_writes(client: &Client) -> anyhow::Result<usize> {
     let mut acknowledged = 0;
-    for n in 0..SEQUENTIAL {
+    for n in 0..SEQUENTIAL_WRITES {
         let key = format!("sync-one-{n:06}-");
         request::put(client, &key, value(&key, 40 + 100 * n)).await?;
         acknowledged += 1;
@@ -109,11 +109,11 @@ async fn write(client: &Client) -> anyhow::Result<usize> {
     for task in 0..TASKS {
         let client = client.clone();
         tasks.spawn(async move {
-            for n in 0..WRITES {
+            for n in 0..WRITES_PER_TASK {
                 let key = format!("sync-many-{task:02}-{n:06}-");
                 request::put(&client, &key, value(&key, 200)).await?;
             }
-            anyhow::Ok(WRITES)
+            anyhow::Ok(WRITES_PER_TASK)
         });
     }
     while let Some(written) = tasks.join_next().await {
@@ -130,12 +130,12 @@ fn value(key: &str, length: usize) -> Bytes {
 }
 
 /// A self-test of the check: without the syncs in the trace, every acknowledgement must be a fault.
-fn self_test(text: &str, verdict: &Verdict) -> Option<String> {
-    let without: String =
+fn self_test(text: &str, analysis: &TraceAnalysis) -> Option<String> {
+    let trace_without_syncs: String =
         text.lines().filter(|line| !line.contains("sync(")).flat_map(|line| [line, "\n"]).collect();
-    let doctored = analyse::analyse(&without);
-    let found = doctored.faults.len();
-    let wanted = verdict.covered + verdict.faults.len();
-    (found != wanted || found == 0)
-        .then(|| format!("the self-test found {found} faults in a trace without syncs instead of {wanted}: the check is broken"))
+    let without_syncs = analyze::analyze(&trace_without_syncs);
+    let found = without_syncs.violations.len();
+    let expected = analysis.covered + analysis.violations.len();
+    (found != expected || found == 0)
+        .then(|| format!("the self-test found {found} faults in a trace without syncs instead of {expected}: the check is broken"))
 }

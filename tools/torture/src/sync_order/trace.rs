@@ -5,14 +5,14 @@ use std::collections::HashMap;
 
 /// The start or the end of a system call.
 #[derive(Debug)]
-pub(super) enum Event<'a> {
-    Begins(Call<'a>),
-    Ends { call: Call<'a>, succeeded: bool },
+pub(super) enum SyscallEvent<'a> {
+    Start(Syscall<'a>),
+    End { call: Syscall<'a>, succeeded: bool },
 }
 
 /// A system call on a file descriptor.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Call<'a> {
+pub(super) struct Syscall<'a> {
     pub(super) name: &'a str,
     /// The path or socket of the file descriptor.
     pub(super) target: &'a str,
@@ -21,39 +21,41 @@ pub(super) struct Call<'a> {
 }
 
 /// Parses all events, in order.
-pub(super) fn events(text: &str) -> Vec<Event<'_>> {
+pub(super) fn events(text: &str) -> Vec<SyscallEvent<'_>> {
     let mut events = Vec::new();
-    let mut open: HashMap<&str, Call<'_>> = HashMap::new();
+    let mut unfinished: HashMap<&str, Syscall<'_>> = HashMap::new();
     for line in text.lines() {
-        let Some((pid, rest)) = split(line).and_then(|(pid, rest)| Some((pid, split(rest)?.1)))
+        let Some((pid, rest)) =
+            split_first_word(line).and_then(|(pid, rest)| Some((pid, split_first_word(rest)?.1)))
         else {
             continue;
         };
         if let Some(resumed) = rest.strip_prefix("<... ") {
-            if let Some(call) = open.remove(pid).filter(|call| resumed.starts_with(call.name)) {
-                events.push(Event::Ends { call, succeeded: succeeded(resumed) });
+            if let Some(call) = unfinished.remove(pid).filter(|call| resumed.starts_with(call.name))
+            {
+                events.push(SyscallEvent::End { call, succeeded: succeeded(resumed) });
             }
             continue;
         }
         let Some(call) = call(rest) else {
             continue;
         };
-        events.push(Event::Begins(call));
+        events.push(SyscallEvent::Start(call));
         if rest.ends_with("<unfinished ...>") {
-            open.insert(pid, call);
+            unfinished.insert(pid, call);
         } else {
-            events.push(Event::Ends { call, succeeded: succeeded(rest) });
+            events.push(SyscallEvent::End { call, succeeded: succeeded(rest) });
         }
     }
     events
 }
 
-fn split(line: &str) -> Option<(&str, &str)> {
+fn split_first_word(line: &str) -> Option<(&str, &str)> {
     line.trim_start().split_once(' ').map(|(first, rest)| (first, rest.trim_start()))
 }
 
 /// Parses `name(fd<target>, ...`.
-fn call(text: &str) -> Option<Call<'_>> {
+fn call(text: &str) -> Option<Syscall<'_>> {
     let (name, arguments) = text.split_once('(')?;
     let (_, after) = arguments.split_once('<')?;
     // The name of a socket contains "->", so the closing ">" is the one before a comma, a parenthesis or a space.
@@ -61,7 +63,7 @@ fn call(text: &str) -> Option<Call<'_>> {
         .match_indices('>')
         .map(|(at, _)| at)
         .find(|at| after.get(at + 1..).is_some_and(|rest| rest.starts_with([',', ')', ' '])));
-    Some(Call { name, target: after.get(..end.unwrap_or(after.len()))?, arguments })
+    Some(Syscall { name, target: after.get(..end.unwrap_or(after.len()))?, arguments })
 }
 
 /// Whether the return value, the last `= n` of the line, is not negative.

@@ -14,31 +14,33 @@ use parking_lot::Mutex;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::task::JoinSet;
 
-use self::serializable::{History, Outcome, Snapshot, Transaction, Version};
+use self::serializable::{
+    KeyVersion, ReadSnapshot, Transaction, TransactionHistory, TransactionOutcome,
+};
 
 /// The number of concurrent clients.
 pub(crate) const TASKS: u32 = 4;
 const KEYS: usize = 6;
 
 /// The time-out of a request, after which its outcome is unknown.
-const ANSWER_MAX: Duration = Duration::from_secs(8);
-const AFTER_ERROR: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A running recording. Its tasks are aborted when it is dropped.
-pub(crate) struct Transactions {
-    shared: Arc<Shared>,
+pub(crate) struct TransactionRecording {
+    shared: Arc<TransactionWorkload>,
     tasks: JoinSet<()>,
 }
 
-struct Shared {
+struct TransactionWorkload {
     clients: Vec<Client>,
     prefix: String,
     keys: Vec<Key>,
     pause_max: Duration,
-    ended: AtomicBool,
+    stopped: AtomicBool,
     /// Logical time: the order of invocations and responses.
-    time: AtomicU64,
-    history: Mutex<History>,
+    clock: AtomicU64,
+    history: Mutex<TransactionHistory>,
 }
 
 /// The size of one history, or the sum of many.
@@ -48,26 +50,26 @@ pub(crate) struct TransactionCounts {
     pub(crate) commits: usize,
 }
 
-impl Transactions {
+impl TransactionRecording {
     /// Starts clients on keys that no other history uses. Each request goes to a random node.
     pub(crate) fn start(clients: &[Client], pause_max: Duration) -> anyhow::Result<Self> {
         let prefix = format!("transactions-{:016x}/", rand::random::<u64>());
         let keys =
             (0..KEYS).map(|key| Key::new(&format!("{prefix}{key}"))).collect::<Result<_, _>>()?;
-        let (ended, time, history) = Default::default();
-        let shared = Arc::new(Shared {
+        let (stopped, clock, history) = Default::default();
+        let shared = Arc::new(TransactionWorkload {
             clients: clients.to_vec(),
             prefix,
             keys,
             pause_max,
-            ended,
-            time,
+            stopped,
+            clock,
             history,
         });
         let mut tasks = JoinSet::new();
         for _ in 0..TASKS {
             let shared = Arc::clone(&shared);
-            tasks.spawn(async move { shared.transact_until_the_end().await });
+            tasks.spawn(async move { shared.transact_until_stopped().await });
         }
         Ok(Self { shared, tasks })
     }
@@ -77,16 +79,18 @@ impl Transactions {
         let commits = history
             .transactions
             .iter()
-            .filter(|transaction| matches!(transaction.outcome, Outcome::Committed { .. }))
+            .filter(|transaction| {
+                matches!(transaction.outcome, TransactionOutcome::Committed { .. })
+            })
             .count();
         TransactionCounts { snapshots: history.snapshots.len(), commits }
     }
 
     /// Stops the clients, and appends the anomalies of the history to `faults`.
-    pub(crate) async fn judge(mut self, faults: &mut Vec<String>) -> TransactionCounts {
-        self.shared.ended.store(true, Ordering::Relaxed);
+    pub(crate) async fn verify(mut self, violations: &mut Vec<String>) -> TransactionCounts {
+        self.shared.stopped.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
-        faults.extend(
+        violations.extend(
             self.shared
                 .history
                 .lock()
@@ -98,15 +102,15 @@ impl Transactions {
     }
 }
 
-impl Shared {
-    async fn transact_until_the_end(&self) {
-        while !self.ended.load(Ordering::Relaxed) {
+impl TransactionWorkload {
+    async fn transact_until_stopped(&self) {
+        while !self.stopped.load(Ordering::Relaxed) {
             let invoked = self.now();
-            let Ok(Ok(versions)) = tokio::time::timeout(ANSWER_MAX, self.read()).await else {
-                tokio::time::sleep(AFTER_ERROR).await;
+            let Ok(Ok(versions)) = tokio::time::timeout(REQUEST_TIMEOUT, self.read()).await else {
+                tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             };
-            let snapshot = Snapshot { invoked, returned: self.now(), versions };
+            let snapshot = ReadSnapshot { invoked, returned: self.now(), versions };
             self.history.lock().snapshots.push(snapshot.clone());
             // The pause lets other clients invalidate the snapshot.
             tokio::time::sleep(self.pause_max.mul_f64(rand::random())).await;
@@ -114,7 +118,7 @@ impl Shared {
         }
     }
 
-    async fn read(&self) -> anyhow::Result<Vec<Version>> {
+    async fn read(&self) -> anyhow::Result<Vec<KeyVersion>> {
         let client = self.client()?;
         let entries: Vec<Entry> = if rand::random() {
             client.read_many(&self.keys).await?.into_iter().flatten().collect()
@@ -133,7 +137,7 @@ impl Shared {
                 .value
                 .as_deref()
                 .and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
-            Version { revision: entry.revision.0, writer }
+            KeyVersion { revision: entry.revision.0, writer }
         };
         Ok(self
             .keys
@@ -145,7 +149,7 @@ impl Shared {
     }
 
     /// Writes one key blindly and one on a condition, and checks a third.
-    async fn commit(&self, snapshot: &Snapshot) {
+    async fn commit(&self, snapshot: &ReadSnapshot) {
         let mut seen: Vec<(usize, u64)> =
             snapshot.versions.iter().map(|version| version.revision).enumerate().collect();
         seen.shuffle(&mut rand::rng());
@@ -161,7 +165,7 @@ impl Shared {
                 invoked: self.now(),
                 writes,
                 conditions,
-                outcome: Outcome::Unknown,
+                outcome: TransactionOutcome::Unknown,
             });
             transactions.len() - 1
         };
@@ -173,23 +177,23 @@ impl Shared {
             }
         };
         let mut items = EncodedItems::default();
-        for (key, members) in [
+        for (key, fields) in [
             (blind, format!("\"value\":\"{id}\"")),
             (written.0, format!("\"value\":\"{id}\",{}", condition(written.1))),
             (checked.0, format!("\"check\":true,{}", condition(checked.1))),
         ] {
-            items.push(format!("{{\"key\":\"{}{key}\",{members}}}", self.prefix).as_bytes());
+            items.push(format!("{{\"key\":\"{}{key}\",{fields}}}", self.prefix).as_bytes());
         }
         let outcome =
-            match tokio::time::timeout(ANSWER_MAX, client.batch_encoded(&items, None)).await {
-                Ok(Ok(answer)) => Outcome::Committed {
-                    revision: answer.revision.unwrap_or_default().0,
+            match tokio::time::timeout(REQUEST_TIMEOUT, client.batch_encoded(&items, None)).await {
+                Ok(Ok(response)) => TransactionOutcome::Committed {
+                    revision: response.revision.unwrap_or_default().0,
                     returned: self.now(),
                 },
                 Ok(Err(error)) if ClientError::outcome(&error) == WriteOutcome::NotApplied => {
-                    Outcome::Aborted
+                    TransactionOutcome::Aborted
                 }
-                Ok(Err(_)) | Err(_) => Outcome::Unknown,
+                Ok(Err(_)) | Err(_) => TransactionOutcome::Unknown,
             };
         if let Some(transaction) = self.history.lock().transactions.get_mut(id) {
             transaction.outcome = outcome;
@@ -201,6 +205,6 @@ impl Shared {
     }
 
     fn now(&self) -> u64 {
-        self.time.fetch_add(1, Ordering::SeqCst)
+        self.clock.fetch_add(1, Ordering::SeqCst)
     }
 }

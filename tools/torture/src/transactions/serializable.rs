@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct TransactionHistory {
     /// The index of a transaction is its id, and the value that it writes.
     pub(super) transactions: Vec<Transaction>,
-    pub(super) snapshots: Vec<Snapshot>,
+    pub(super) snapshots: Vec<ReadSnapshot>,
 }
 
 #[derive(Debug, Clone)]
@@ -18,11 +18,11 @@ pub(super) struct Transaction {
     pub(super) writes: Vec<usize>,
     /// Keys, and the revisions that they must have; 0 for an absent key.
     pub(super) conditions: Vec<(usize, u64)>,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: TransactionOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum TransactionOutcome {
     Committed { revision: u64, returned: u64 },
     Aborted,
     Unknown,
@@ -30,15 +30,15 @@ pub(super) enum Outcome {
 
 /// One read of all keys.
 #[derive(Debug, Clone)]
-pub(super) struct Snapshot {
+pub(super) struct ReadSnapshot {
     pub(super) invoked: u64,
     pub(super) returned: u64,
-    pub(super) versions: Vec<Version>,
+    pub(super) versions: Vec<KeyVersion>,
 }
 
 /// The state of a key. The default is that of an absent one.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Version {
+pub(super) struct KeyVersion {
     pub(super) revision: u64,
     pub(super) writer: Option<usize>,
 }
@@ -46,15 +46,15 @@ pub(super) struct Version {
 /// The ids of the committed transactions, by revision.
 type Commits = BTreeMap<u64, usize>;
 
-impl History {
+impl TransactionHistory {
     pub(super) fn anomalies(&self) -> Vec<String> {
         let mut anomalies = Vec::new();
         let commits = self.commits(&mut anomalies);
         // What a client knew at a moment: the time of a response, and the highest revision in it.
         let acknowledged =
             self.transactions.iter().filter_map(|transaction| match transaction.outcome {
-                Outcome::Committed { revision, returned } => Some((returned, revision)),
-                Outcome::Aborted | Outcome::Unknown => None,
+                TransactionOutcome::Committed { revision, returned } => Some((returned, revision)),
+                TransactionOutcome::Aborted | TransactionOutcome::Unknown => None,
             });
         let responses: Vec<_> = acknowledged
             .chain(self.snapshots.iter().map(|snapshot| (snapshot.returned, snapshot.revision())))
@@ -75,9 +75,9 @@ impl History {
             for (key, version) in snapshot.versions.iter().enumerate() {
                 let latest = self.latest(&commits, key, revision);
                 if latest != version.revision {
-                    let shown = version.revision;
+                    let observed = version.revision;
                     anomalies
-                        .push(format!("fractured read: a snapshot at revision {revision} shows key {key} at {shown}, not at {latest}"));
+                        .push(format!("fractured read: a snapshot at revision {revision} shows key {key} at {observed}, not at {latest}"));
                 }
             }
         }
@@ -107,21 +107,23 @@ impl History {
             self.transactions.iter().enumerate().filter_map(|(id, transaction)| match transaction
                 .outcome
             {
-                Outcome::Committed { revision, .. } => Some(Version { revision, writer: Some(id) }),
-                Outcome::Aborted | Outcome::Unknown => None,
+                TransactionOutcome::Committed { revision, .. } => {
+                    Some(KeyVersion { revision, writer: Some(id) })
+                }
+                TransactionOutcome::Aborted | TransactionOutcome::Unknown => None,
             });
-        let shown = self
+        let observed = self
             .snapshots
             .iter()
             .flat_map(|snapshot| &snapshot.versions)
             .filter(|version| version.revision > 0)
             .copied();
         let (mut commits, mut revisions) = (Commits::new(), BTreeMap::new());
-        for Version { revision, writer } in acknowledged.chain(shown) {
+        for KeyVersion { revision, writer } in acknowledged.chain(observed) {
             let may_commit = |id: &usize| {
                 self.transactions
                     .get(*id)
-                    .is_some_and(|transaction| transaction.outcome != Outcome::Aborted)
+                    .is_some_and(|transaction| transaction.outcome != TransactionOutcome::Aborted)
             };
             let Some(id) = writer.filter(may_commit) else {
                 anomalies.push(format!("aborted read: revision {revision} has the value of {writer:?}, which was refused or never sent"));
@@ -151,7 +153,7 @@ impl History {
     }
 }
 
-impl Snapshot {
+impl ReadSnapshot {
     /// Every commit writes a key, so a snapshot shows the last one before it.
     fn revision(&self) -> u64 {
         self.versions.iter().map(|version| version.revision).max().unwrap_or(0)
@@ -164,7 +166,7 @@ mod tests {
 
     /// A transaction from time 0 to 10.
     fn committed(revision: u64, writes: &[usize], conditions: &[(usize, u64)]) -> Transaction {
-        let outcome = Outcome::Committed { revision, returned: 10 };
+        let outcome = TransactionOutcome::Committed { revision, returned: 10 };
         Transaction {
             invoked: 0,
             writes: writes.to_vec(),
@@ -174,24 +176,25 @@ mod tests {
     }
 
     /// Transaction `n` has revision `n + 1`.
-    fn snapshot(invoked: u64, revisions: [usize; 2]) -> Snapshot {
-        let version = |revision: usize| Version {
+    fn snapshot(invoked: u64, revisions: [usize; 2]) -> ReadSnapshot {
+        let version = |revision: usize| KeyVersion {
             revision: revision as u64,
             writer: revision.checked_sub(1),
         };
-        Snapshot { invoked, returned: invoked + 5, versions: revisions.map(version).to_vec() }
+        ReadSnapshot { invoked, returned: invoked + 5, versions: revisions.map(version).to_vec() }
     }
 
-    fn anomalies(transactions: &[Transaction], snapshots: &[Snapshot]) -> String {
-        History { transactions: transactions.to_vec(), snapshots: snapshots.to_vec() }
+    fn anomalies(transactions: &[Transaction], snapshots: &[ReadSnapshot]) -> String {
+        TransactionHistory { transactions: transactions.to_vec(), snapshots: snapshots.to_vec() }
             .anomalies()
             .join("; ")
     }
 
     #[test]
-    fn a_serial_history_passes_also_where_a_response_is_lost() {
-        let unanswered = Transaction { outcome: Outcome::Unknown, ..committed(2, &[1], &[(0, 1)]) };
-        let transactions = [committed(1, &[0, 1], &[(0, 0)]), unanswered];
+    fn serial_history_passes_despite_a_lost_response() {
+        let pending =
+            Transaction { outcome: TransactionOutcome::Unknown, ..committed(2, &[1], &[(0, 1)]) };
+        let transactions = [committed(1, &[0, 1], &[(0, 0)]), pending];
         assert_eq!(
             anomalies(
                 &transactions,
@@ -202,16 +205,17 @@ mod tests {
     }
 
     #[test]
-    fn each_anomaly_is_named() {
-        let (both, apart) =
+    fn each_anomaly_is_reported_by_name() {
+        let (both, separate) =
             ([committed(1, &[0, 1], &[])], [committed(1, &[0], &[]), committed(2, &[1], &[])]);
         let skew = [committed(1, &[0], &[(1, 0)]), committed(2, &[1], &[(0, 0)])];
-        let aborted = [Transaction { outcome: Outcome::Aborted, ..committed(1, &[0, 1], &[]) }];
+        let aborted =
+            [Transaction { outcome: TransactionOutcome::Aborted, ..committed(1, &[0, 1], &[]) }];
         let late =
             [Transaction { invoked: 11, ..committed(1, &[0], &[]) }, committed(2, &[1], &[])];
         for (found, expected) in [
             (anomalies(&both, &[snapshot(1, [1, 0])]), "fractured read"),
-            (anomalies(&apart, &[snapshot(1, [1, 0]), snapshot(1, [0, 2])]), "fractured read"),
+            (anomalies(&separate, &[snapshot(1, [1, 0]), snapshot(1, [0, 2])]), "fractured read"),
             (anomalies(&both, &[snapshot(11, [0, 0])]), "stale read"),
             (anomalies(&skew, &[]), "write skew"),
             (anomalies(&aborted, &[snapshot(1, [1, 1])]), "aborted read"),

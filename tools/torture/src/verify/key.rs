@@ -2,64 +2,70 @@
 
 use std::time::{Duration, Instant};
 
-use super::types::{Baseline, Fault, FaultKind, ReadEntry, ReadInterval, Request, Revisions};
-use crate::journal::{Answer, Change};
+use super::types::{
+    Baseline, DurabilityViolation, KeyRequest, ReadEntry, ReadInterval, Revisions, ViolationKind,
+};
+use crate::journal::{KeyChange, RequestOutcome};
 use crate::value;
 
 /// The requests to one key, and its state before them.
-pub(crate) struct History<'a> {
+pub(crate) struct KeyVerifier<'a> {
     pub(crate) name: &'a str,
-    pub(crate) before: &'a Baseline,
-    pub(crate) requests: &'a [Request<'a>],
+    pub(crate) baseline: &'a Baseline,
+    pub(crate) requests: &'a [KeyRequest<'a>],
     pub(crate) revisions: &'a Revisions,
-    pub(crate) during: ReadInterval,
+    pub(crate) read_interval: ReadInterval,
 }
 
 /// The maximum delay of an expiry.
 const EXPIRY_SLACK: Duration = Duration::from_secs(2);
 
 /// Entries with a longer TTL can't expire during a cycle.
-const SHORT_LIFE: Duration = Duration::from_secs(60);
+const SHORT_TTL_MAX: Duration = Duration::from_secs(60);
 
-impl History<'_> {
+impl KeyVerifier<'_> {
     /// Verifies the current state of the key.
-    pub(crate) fn check_now(&self, now: Option<&ReadEntry>, faults: &mut Vec<Fault>) {
-        match now {
-            None => self.check_absent(faults),
+    pub(crate) fn check_current(
+        &self,
+        current: Option<&ReadEntry>,
+        violations: &mut Vec<DurabilityViolation>,
+    ) {
+        match current {
+            None => self.check_missing(violations),
             Some(entry) if self.old().is_some_and(|old| old.revision == entry.revision) => {
-                self.check_unchanged(entry, faults)
+                self.check_unchanged(entry, violations)
             }
-            Some(entry) => self.check_new(entry, faults),
+            Some(entry) => self.check_new(entry, violations),
         }
     }
 
-    pub(super) fn fault(&self, kind: FaultKind, detail: String) -> Fault {
-        Fault { kind, key: self.name.to_owned(), detail }
+    pub(super) fn violation(&self, kind: ViolationKind, detail: String) -> DurabilityViolation {
+        DurabilityViolation { kind, key: self.name.to_owned(), detail }
     }
 
     pub(super) fn old(&self) -> Option<&ReadEntry> {
-        self.before.contents.get(self.name)
+        self.baseline.contents.get(self.name)
     }
 
     /// The puts that are known to have taken effect, with their revisions.
-    pub(super) fn puts(&self) -> impl Iterator<Item = (&Request<'_>, u64)> {
+    pub(super) fn puts(&self) -> impl Iterator<Item = (&KeyRequest<'_>, u64)> {
         self.requests
             .iter()
-            .filter(|request| matches!(request.change(), Some(Change::Put { .. })))
+            .filter(|request| matches!(request.change(), Some(KeyChange::Put { .. })))
             .filter_map(|request| {
                 self.revisions.get(&request.op.id).map(|revision| (request, *revision))
             })
     }
 
     /// Verifies a key that has the same revision as before.
-    fn check_unchanged(&self, entry: &ReadEntry, faults: &mut Vec<Fault>) {
+    fn check_unchanged(&self, entry: &ReadEntry, violations: &mut Vec<DurabilityViolation>) {
         if self.old().is_some_and(|old| old.value != entry.value) {
-            faults.push(self.fault(
-                FaultKind::Corrupt,
+            violations.push(self.violation(
+                ViolationKind::Corrupt,
                 format!("revision {} has other bytes than before", entry.revision),
             ));
         }
-        self.check_superseded(entry.revision, faults);
+        self.check_superseded(entry.revision, violations);
         if let Some(delete) = self
             .requests
             .iter()
@@ -69,103 +75,114 @@ impl History<'_> {
                 "deleted by operation {}, and there is the value from before",
                 delete.op.id
             );
-            faults.push(self.fault(FaultKind::Resurrected, detail));
+            violations.push(self.violation(ViolationKind::Resurrected, detail));
         }
     }
 
     /// Verifies a key that was written since.
-    fn check_new(&self, entry: &ReadEntry, faults: &mut Vec<Fault>) {
+    fn check_new(&self, entry: &ReadEntry, violations: &mut Vec<DurabilityViolation>) {
         let Some(author) = self.author(entry) else {
-            faults.push(self.unknown_author(entry));
+            violations.push(self.unknown_author(entry));
             return;
         };
         let id = author.op.id;
         if author.op.value(author.item).as_ref() != Some(&entry.value) {
-            faults.push(
-                self.fault(
-                    FaultKind::Corrupt,
-                    format!("the bytes are not those of operation {id}"),
-                ),
-            );
+            violations.push(self.violation(
+                ViolationKind::Corrupt,
+                format!("the bytes are not those of operation {id}"),
+            ));
         }
-        if matches!(author.op.answer, Answer::NotApplied) {
-            faults.push(self.fault(
-                FaultKind::NotAppliedIsThere,
+        if matches!(author.op.outcome, RequestOutcome::NotApplied) {
+            violations.push(self.violation(
+                ViolationKind::RejectedWriteApplied,
                 format!("operation {id} was answered as not applied"),
             ));
         }
-        if let Some(highest) =
-            self.before.highest.get(self.name).filter(|highest| **highest >= entry.revision)
+        if let Some(highest) = self
+            .baseline
+            .highest_revisions
+            .get(self.name)
+            .filter(|highest| **highest >= entry.revision)
         {
-            faults.push(self.fault(
-                FaultKind::Revision,
+            violations.push(self.violation(
+                ViolationKind::WrongRevision,
                 format!("revision {} after {highest}", entry.revision),
             ));
         }
-        self.check_superseded(entry.revision, faults);
-        self.check_not_deleted(author, faults);
-        self.check_not_expired(author, faults);
+        self.check_superseded(entry.revision, violations);
+        self.check_not_deleted(author, violations);
+        self.check_not_expired(author, violations);
     }
 
-    fn author(&self, entry: &ReadEntry) -> Option<&Request<'_>> {
+    fn author(&self, entry: &ReadEntry) -> Option<&KeyRequest<'_>> {
         let (op, item) = value::author(&entry.value)?;
         self.requests.iter().find(|request| request.op.id == op && request.item == item)
     }
 
-    fn unknown_author(&self, entry: &ReadEntry) -> Fault {
+    fn unknown_author(&self, entry: &ReadEntry) -> DurabilityViolation {
         match value::author(&entry.value) {
             // The outcome of every request that could have written it was settled by an earlier check.
-            Some((op, _)) => self.fault(
-                FaultKind::Resurrected,
+            Some((op, _)) => self.violation(
+                ViolationKind::Resurrected,
                 format!(
                     "operation {op} of an earlier time is there, as revision {}",
                     entry.revision
                 ),
             ),
-            None => self.fault(
-                FaultKind::Corrupt,
+            None => self.violation(
+                ViolationKind::Corrupt,
                 format!("revision {} was written by nobody", entry.revision),
             ),
         }
     }
 
     /// Finds lost writes: no known write may have a greater revision than the current one.
-    fn check_superseded(&self, revision: u64, faults: &mut Vec<Fault>) {
+    fn check_superseded(&self, revision: u64, violations: &mut Vec<DurabilityViolation>) {
         for (request, later) in self.puts().filter(|(_, later)| *later > revision) {
-            faults.push(self.missing(
+            violations.push(self.missing_write(
                 request,
                 format!("its revision {later} is later than {revision}, which is there"),
             ));
         }
     }
 
-    fn check_not_deleted(&self, author: &Request<'_>, faults: &mut Vec<Fault>) {
+    fn check_not_deleted(
+        &self,
+        author: &KeyRequest<'_>,
+        violations: &mut Vec<DurabilityViolation>,
+    ) {
         let Some(completed) = author.completed() else {
             return;
         };
-        let after = |request: &&Request<'_>| {
+        let is_later_delete = |request: &&KeyRequest<'_>| {
             request.is_delete() && request.completed().is_some() && request.op.invoked > completed
         };
-        if let Some(delete) = self.requests.iter().find(after) {
+        if let Some(delete) = self.requests.iter().find(is_later_delete) {
             let detail = format!(
                 "operation {} was deleted by operation {}, and is there",
                 author.op.id, delete.op.id
             );
-            faults.push(self.fault(FaultKind::Resurrected, detail));
+            violations.push(self.violation(ViolationKind::Resurrected, detail));
         }
     }
 
-    fn check_not_expired(&self, author: &Request<'_>, faults: &mut Vec<Fault>) {
-        let (Some(Change::Put { ttl: Some(ttl), .. }), Answer::Applied { completed_at, .. }) =
-            (author.change(), author.op.answer)
+    fn check_not_expired(
+        &self,
+        author: &KeyRequest<'_>,
+        violations: &mut Vec<DurabilityViolation>,
+    ) {
+        let (
+            Some(KeyChange::Put { ttl: Some(ttl), .. }),
+            RequestOutcome::Applied { completed_at, .. },
+        ) = (author.change(), author.op.outcome)
         else {
             return;
         };
         // The key was read at the start of the reading or later.
-        let age = self.during.began.saturating_duration_since(completed_at);
+        let age = self.read_interval.began.saturating_duration_since(completed_at);
         if age > ttl + EXPIRY_SLACK {
-            faults.push(self.fault(
-                FaultKind::Resurrected,
+            violations.push(self.violation(
+                ViolationKind::Resurrected,
                 format!(
                     "operation {} is there {age:?} after its answer, with a life of {ttl:?}",
                     author.op.id
@@ -175,29 +192,33 @@ impl History<'_> {
     }
 
     /// Verifies an absent key: its entry must have been deleted, or have expired.
-    fn check_absent(&self, faults: &mut Vec<Fault>) {
-        let removed = self.requests.iter().any(|request| request.may_remove(self.during.ended));
-        if let Some(old) = self.old().filter(|old| !removed && !old.expires) {
-            faults.push(self.fault(
-                FaultKind::Lost,
+    fn check_missing(&self, violations: &mut Vec<DurabilityViolation>) {
+        let removed =
+            self.requests.iter().any(|request| request.may_remove(self.read_interval.ended));
+        if let Some(old) = self.old().filter(|old| !removed && !old.has_ttl) {
+            violations.push(self.violation(
+                ViolationKind::Lost,
                 format!("revision {} was there before, and nothing removed it", old.revision),
             ));
         }
         for (put, revision) in self.puts() {
             if !self.requests.iter().any(|request| self.explains_absence(request, put, revision)) {
-                faults.push(
-                    self.missing(
-                        put,
-                        format!("revision {revision} is gone, and nothing removed it"),
-                    ),
-                );
+                violations.push(self.missing_write(
+                    put,
+                    format!("revision {revision} is gone, and nothing removed it"),
+                ));
             }
         }
     }
 
     /// Whether `remover` may have taken effect after `put` and left the key absent.
-    fn explains_absence(&self, remover: &Request<'_>, put: &Request<'_>, revision: u64) -> bool {
-        if !remover.may_remove(self.during.ended) {
+    fn explains_absence(
+        &self,
+        remover: &KeyRequest<'_>,
+        put: &KeyRequest<'_>,
+        revision: u64,
+    ) -> bool {
+        if !remover.may_remove(self.read_interval.ended) {
             return false;
         }
         if remover.is_delete() {
@@ -206,29 +227,29 @@ impl History<'_> {
         self.revisions.get(&remover.op.id).is_none_or(|expired| *expired >= revision)
     }
 
-    fn missing(&self, request: &Request<'_>, detail: String) -> Fault {
-        let kind = if matches!(request.op.answer, Answer::Unknown) {
-            FaultKind::PartialBatch
+    fn missing_write(&self, request: &KeyRequest<'_>, detail: String) -> DurabilityViolation {
+        let kind = if matches!(request.op.outcome, RequestOutcome::Unknown) {
+            ViolationKind::PartialBatch
         } else {
-            FaultKind::Lost
+            ViolationKind::Lost
         };
-        self.fault(kind, format!("operation {}: {detail}", request.op.id))
+        self.violation(kind, format!("operation {}: {detail}", request.op.id))
     }
 }
 
-impl Request<'_> {
-    pub(super) fn change(&self) -> Option<Change> {
+impl KeyRequest<'_> {
+    pub(super) fn change(&self) -> Option<KeyChange> {
         self.op.writes.get(self.item).map(|write| write.change)
     }
 
     pub(super) fn is_delete(&self) -> bool {
-        self.change() == Some(Change::Delete)
+        self.change() == Some(KeyChange::Delete)
     }
 
     /// The logical time of the response, if the request was applied.
     pub(super) fn completed(&self) -> Option<u64> {
-        match self.op.answer {
-            Answer::Applied { completed, .. } => Some(completed),
+        match self.op.outcome {
+            RequestOutcome::Applied { completed, .. } => Some(completed),
             _ => None,
         }
     }
@@ -236,12 +257,13 @@ impl Request<'_> {
     /// Whether the request may have left the key absent by this time: a delete, or a put that may have expired.
     fn may_remove(&self, by: Instant) -> bool {
         let expired = |ttl: Duration| {
-            ttl < SHORT_LIFE && by.saturating_duration_since(self.op.invoked_at) >= ttl
+            ttl < SHORT_TTL_MAX && by.saturating_duration_since(self.op.invoked_at) >= ttl
         };
-        match (self.op.answer, self.change()) {
-            (Answer::NotApplied, _) | (_, None | Some(Change::Put { ttl: None, .. })) => false,
-            (_, Some(Change::Delete)) => true,
-            (_, Some(Change::Put { ttl: Some(ttl), .. })) => expired(ttl),
+        match (self.op.outcome, self.change()) {
+            (RequestOutcome::NotApplied, _)
+            | (_, None | Some(KeyChange::Put { ttl: None, .. })) => false,
+            (_, Some(KeyChange::Delete)) => true,
+            (_, Some(KeyChange::Put { ttl: Some(ttl), .. })) => expired(ttl),
         }
     }
 }

@@ -13,60 +13,64 @@ mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use types::{Baseline, Contents, Fault, FaultKind, ReadEntry, ReadInterval};
-use types::{Request, Revisions};
+pub(crate) use types::{
+    Baseline, DurabilityViolation, ReadEntry, ReadInterval, StoreContents, ViolationKind,
+};
+use types::{KeyRequest, Revisions};
 
-use crate::journal::{self, Answer, Op};
+use crate::journal::{self, Op, RequestOutcome};
 use crate::value;
 
 /// Compares the current state with the state before and all requests since.
 pub(crate) fn verify(
-    before: &Baseline,
+    baseline: &Baseline,
     ops: &[Op],
-    now: &Contents,
-    during: ReadInterval,
-) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    let revisions = known_revisions(before, ops, now, &mut faults);
+    current: &StoreContents,
+    read_interval: ReadInterval,
+) -> Vec<DurabilityViolation> {
+    let mut violations = Vec::new();
+    let revisions = known_revisions(baseline, ops, current, &mut violations);
     let keys: BTreeSet<&str> = journal::keys(ops)
         .into_iter()
-        .chain(before.contents.keys().chain(now.keys()).map(String::as_str))
+        .chain(baseline.contents.keys().chain(current.keys()).map(String::as_str))
         .collect();
     let by_key = by_key(ops);
     for name in keys {
         let requests = by_key.get(name).map_or(&[][..], Vec::as_slice);
-        let key = key::History { name, before, requests, revisions: &revisions, during };
-        key.check_now(now.get(name), &mut faults);
-        order::check(&key, &mut faults);
+        let key =
+            key::KeyVerifier { name, baseline, requests, revisions: &revisions, read_interval };
+        key.check_current(current.get(name), &mut violations);
+        order::check(&key, &mut violations);
     }
-    faults
+    violations
 }
 
-fn by_key(ops: &[Op]) -> BTreeMap<&str, Vec<Request<'_>>> {
-    let mut by_key: BTreeMap<&str, Vec<Request<'_>>> = BTreeMap::new();
+fn by_key(ops: &[Op]) -> BTreeMap<&str, Vec<KeyRequest<'_>>> {
+    let mut by_key: BTreeMap<&str, Vec<KeyRequest<'_>>> = BTreeMap::new();
     for op in ops {
         for (item, write) in op.writes.iter().enumerate() {
-            by_key.entry(&write.key).or_default().push(Request { op, item });
+            by_key.entry(&write.key).or_default().push(KeyRequest { op, item });
         }
     }
     by_key
 }
 
 fn known_revisions(
-    before: &Baseline,
+    baseline: &Baseline,
     ops: &[Op],
-    now: &Contents,
-    faults: &mut Vec<Fault>,
+    current: &StoreContents,
+    violations: &mut Vec<DurabilityViolation>,
 ) -> Revisions {
-    let answered = ops.iter().filter_map(|op| match op.answer {
-        Answer::Applied { revision: Some(revision), .. } => Some((op.id, revision)),
+    let acknowledged = ops.iter().filter_map(|op| match op.outcome {
+        RequestOutcome::Applied { revision: Some(revision), .. } => Some((op.id, revision)),
         _ => None,
     });
-    let mut revisions: Revisions = answered.collect();
-    let here: BTreeSet<u64> = ops.iter().map(|op| op.id).collect();
-    for (key, entry) in now {
-        let old = before.contents.get(key).is_some_and(|old| old.revision == entry.revision);
-        let Some((op, _)) = value::author(&entry.value).filter(|(op, _)| !old && here.contains(op))
+    let mut revisions: Revisions = acknowledged.collect();
+    let op_ids: BTreeSet<u64> = ops.iter().map(|op| op.id).collect();
+    for (key, entry) in current {
+        let old = baseline.contents.get(key).is_some_and(|old| old.revision == entry.revision);
+        let Some((op, _)) =
+            value::author(&entry.value).filter(|(op, _)| !old && op_ids.contains(op))
         else {
             continue;
         };
@@ -76,7 +80,11 @@ fn known_revisions(
                 "operation {op} has revision {} here and revision {known} elsewhere or in its answer",
                 entry.revision
             );
-            faults.push(Fault { kind: FaultKind::Revision, key: key.clone(), detail });
+            violations.push(DurabilityViolation {
+                kind: ViolationKind::WrongRevision,
+                key: key.clone(),
+                detail,
+            });
         }
     }
     revisions

@@ -2,16 +2,16 @@
 //! revision that they expected (no lost updates).
 
 use super::{
-    key::History,
-    types::{Fault, FaultKind},
+    key::KeyVerifier,
+    types::{DurabilityViolation, ViolationKind},
 };
 
-pub(super) fn check(key: &History<'_>, faults: &mut Vec<Fault>) {
-    let mut puts: Vec<Put> = key
+pub(super) fn check(key: &KeyVerifier<'_>, violations: &mut Vec<DurabilityViolation>) {
+    let mut puts: Vec<AcknowledgedPut> = key
         .puts()
         .filter_map(|(request, revision)| {
             let op = request.op;
-            request.completed().map(|completed| Put {
+            request.completed().map(|completed| AcknowledgedPut {
                 op: op.id,
                 revision,
                 if_match: op.if_match,
@@ -21,11 +21,11 @@ pub(super) fn check(key: &History<'_>, faults: &mut Vec<Fault>) {
         })
         .collect();
     puts.sort_by_key(|put| put.revision);
-    check_grows(key, &puts, faults);
-    check_conditions(key, &puts, faults);
+    check_revisions_increase(key, &puts, violations);
+    check_conditions(key, &puts, violations);
 }
 
-struct Put {
+struct AcknowledgedPut {
     op: u64,
     revision: u64,
     if_match: Option<u64>,
@@ -34,11 +34,15 @@ struct Put {
 }
 
 /// `puts` are sorted by revision: none may have been acknowledged before one with a smaller revision was sent.
-fn check_grows(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
-    let highest = key.before.highest.get(key.name).copied().unwrap_or_default();
+fn check_revisions_increase(
+    key: &KeyVerifier<'_>,
+    puts: &[AcknowledgedPut],
+    violations: &mut Vec<DurabilityViolation>,
+) {
+    let highest = key.baseline.highest_revisions.get(key.name).copied().unwrap_or_default();
     if let Some(put) = puts.first().filter(|put| put.revision <= highest) {
-        faults.push(key.fault(
-            FaultKind::Revision,
+        violations.push(key.violation(
+            ViolationKind::WrongRevision,
             format!("operation {} was answered revision {}, after {highest}", put.op, put.revision),
         ));
     }
@@ -49,7 +53,7 @@ fn check_grows(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
                 "operation {} has revision {}, less than that of one answered before it began",
                 put.op, put.revision
             );
-            faults.push(key.fault(FaultKind::Revision, detail));
+            violations.push(key.violation(ViolationKind::WrongRevision, detail));
         }
         earliest_end = earliest_end.min(put.completed);
     }
@@ -57,8 +61,8 @@ fn check_grows(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
         if let [first, second] = pair
             && first.revision == second.revision
         {
-            faults.push(key.fault(
-                FaultKind::Revision,
+            violations.push(key.violation(
+                ViolationKind::WrongRevision,
                 format!(
                     "operations {} and {} share revision {}",
                     first.op, second.op, first.revision
@@ -69,7 +73,11 @@ fn check_grows(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
 }
 
 /// No other revision may be between the one that a put expected and its own.
-fn check_conditions(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
+fn check_conditions(
+    key: &KeyVerifier<'_>,
+    puts: &[AcknowledgedPut],
+    violations: &mut Vec<DurabilityViolation>,
+) {
     let mut previous = None;
     for put in puts {
         if let (Some(expected), Some(between)) = (put.if_match, previous)
@@ -79,7 +87,7 @@ fn check_conditions(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
                 "operation {} asked for revision {expected}, and was applied after {between}",
                 put.op
             );
-            faults.push(key.fault(FaultKind::Condition, detail));
+            violations.push(key.violation(ViolationKind::LostUpdate, detail));
         }
         previous = Some(put.revision);
     }

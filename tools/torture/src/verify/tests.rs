@@ -3,27 +3,29 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Baseline, Contents, Fault, FaultKind, ReadEntry, ReadInterval, verify};
-use crate::journal::{Answer, Change, Op, Write};
+use super::{
+    Baseline, DurabilityViolation, ReadEntry, ReadInterval, StoreContents, ViolationKind, verify,
+};
+use crate::journal::{KeyChange, KeyWrite, Op, RequestOutcome};
 use crate::value;
 
-const PUT: Change = Change::Put { length: 50, ttl: None };
+const PUT: KeyChange = KeyChange::Put { length: 50, ttl: None };
 
 /// A builder for histories. Time is the number of the step.
-struct History {
-    before: Baseline,
+struct VerifierFixture {
+    baseline: Baseline,
     ops: Vec<Op>,
-    now: Contents,
+    current: StoreContents,
     start: Instant,
     time: u64,
 }
 
-impl History {
-    fn new() -> History {
-        History {
-            before: Baseline::default(),
+impl VerifierFixture {
+    fn new() -> VerifierFixture {
+        VerifierFixture {
+            baseline: Baseline::default(),
             ops: Vec::new(),
-            now: Contents::new(),
+            current: StoreContents::new(),
             start: Instant::now(),
             time: 0,
         }
@@ -33,25 +35,27 @@ impl History {
         &mut self,
         id: u64,
         keys: &[&str],
-        change: Change,
-        answer: Option<Option<u64>>,
+        change: KeyChange,
+        outcome: Option<Option<u64>>,
     ) -> &mut Op {
         self.time += 2;
-        let answer = match answer {
-            Some(revision) => {
-                Answer::Applied { revision, completed: self.time + 1, completed_at: self.start }
-            }
-            None => Answer::Unknown,
+        let outcome = match outcome {
+            Some(revision) => RequestOutcome::Applied {
+                revision,
+                completed: self.time + 1,
+                completed_at: self.start,
+            },
+            None => RequestOutcome::Unknown,
         };
-        let writes = keys.iter().map(|key| Write { key: (*key).to_owned(), change }).collect();
+        let writes = keys.iter().map(|key| KeyWrite { key: (*key).to_owned(), change }).collect();
         let op = Op {
             id,
             writes,
             if_match: None,
-            idempotency: None,
+            idempotency_key: None,
             invoked: self.time,
             invoked_at: self.start,
-            answer,
+            outcome,
         };
         self.ops.push(op);
         self.ops.last_mut().unwrap()
@@ -62,244 +66,248 @@ impl History {
     }
 
     fn delete(&mut self, id: u64, key: &str) {
-        self.op(id, &[key], Change::Delete, Some(None));
+        self.op(id, &[key], KeyChange::Delete, Some(None));
     }
 
-    fn sees(&mut self, key: &str, id: u64, item: usize, revision: u64) {
-        self.now.insert(
+    fn observe(&mut self, key: &str, id: u64, item: usize, revision: u64) {
+        self.current.insert(
             key.to_owned(),
-            ReadEntry { revision, value: value::value(id, item, 50), expires: false },
+            ReadEntry { revision, value: value::value(id, item, 50), has_ttl: false },
         );
     }
 
     /// Completes a check: the next one starts from the current contents.
-    fn settle(&mut self) {
-        self.before = self.before.after(&self.ops, &self.now);
+    fn advance_baseline(&mut self) {
+        self.baseline = self.baseline.after(&self.ops, &self.current);
         self.ops.clear();
     }
 
-    fn faults(&self, later: Duration) -> Vec<Fault> {
-        self.faults_read_between(later, later)
+    fn violations(&self, elapsed: Duration) -> Vec<DurabilityViolation> {
+        self.violations_when_read_between(elapsed, elapsed)
     }
 
-    fn faults_read_between(&self, began: Duration, ended: Duration) -> Vec<Fault> {
+    fn violations_when_read_between(
+        &self,
+        began: Duration,
+        ended: Duration,
+    ) -> Vec<DurabilityViolation> {
         verify(
-            &self.before,
+            &self.baseline,
             &self.ops,
-            &self.now,
+            &self.current,
             ReadInterval { began: self.start + began, ended: self.start + ended },
         )
     }
 
-    fn assert_good(&self) {
-        assert_eq!(self.faults(Duration::ZERO), []);
+    fn assert_valid(&self) {
+        assert_eq!(self.violations(Duration::ZERO), []);
     }
 
-    fn assert_bad(&self, kind: FaultKind) {
-        let faults = self.faults(Duration::ZERO);
+    fn assert_violation(&self, kind: ViolationKind) {
+        let violations = self.violations(Duration::ZERO);
         assert!(
-            faults.iter().any(|fault| fault.kind == kind),
-            "{kind:?} was not found, only {faults:?}"
+            violations.iter().any(|violation| violation.kind == kind),
+            "{kind:?} was not found, only {violations:?}"
         );
     }
 }
 
 #[test]
-fn an_acknowledged_write_that_is_there_is_good() {
-    let mut history = History::new();
+fn present_acknowledged_write_is_accepted() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
     history.put(2, "a", 11);
-    history.sees("a", 2, 0, 11);
-    history.assert_good();
+    history.observe("a", 2, 0, 11);
+    history.assert_valid();
 }
 
 #[test]
-fn a_lost_acknowledgement_is_found() {
-    let mut history = History::new();
+fn lost_acknowledged_write_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
-    history.assert_bad(FaultKind::Lost);
+    history.assert_violation(ViolationKind::Lost);
     history.put(2, "a", 11);
-    history.sees("a", 1, 0, 10);
-    history.assert_bad(FaultKind::Lost);
+    history.observe("a", 1, 0, 10);
+    history.assert_violation(ViolationKind::Lost);
 }
 
 #[test]
-fn a_lost_entry_from_before_is_found() {
-    let mut history = History::new();
+fn lost_baseline_entry_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
-    history.sees("a", 1, 0, 10);
-    history.settle();
-    history.assert_good();
-    history.now.clear();
-    history.assert_bad(FaultKind::Lost);
+    history.observe("a", 1, 0, 10);
+    history.advance_baseline();
+    history.assert_valid();
+    history.current.clear();
+    history.assert_violation(ViolationKind::Lost);
 }
 
 #[test]
-fn an_unknown_write_may_be_there_or_not() {
-    let mut history = History::new();
-    history.put(1, "a", 10);
-    history.op(2, &["a"], PUT, None);
-    history.sees("a", 1, 0, 10);
-    history.assert_good();
-    history.sees("a", 2, 0, 11);
-    history.assert_good();
-}
-
-#[test]
-fn an_unknown_write_that_shows_up_later_is_found() {
-    let mut history = History::new();
+fn write_with_unknown_outcome_may_be_present_or_missing() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
     history.op(2, &["a"], PUT, None);
-    history.sees("a", 1, 0, 10);
-    history.settle();
-    history.sees("a", 2, 0, 11);
-    history.assert_bad(FaultKind::Resurrected);
+    history.observe("a", 1, 0, 10);
+    history.assert_valid();
+    history.observe("a", 2, 0, 11);
+    history.assert_valid();
 }
 
 #[test]
-fn a_resurrected_delete_is_found() {
-    let mut history = History::new();
+fn unknown_write_appearing_in_later_cycle_is_detected() {
+    let mut history = VerifierFixture::new();
+    history.put(1, "a", 10);
+    history.op(2, &["a"], PUT, None);
+    history.observe("a", 1, 0, 10);
+    history.advance_baseline();
+    history.observe("a", 2, 0, 11);
+    history.assert_violation(ViolationKind::Resurrected);
+}
+
+#[test]
+fn value_resurrected_after_delete_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
     history.delete(2, "a");
-    history.assert_good();
-    history.sees("a", 1, 0, 10);
-    history.assert_bad(FaultKind::Resurrected);
+    history.assert_valid();
+    history.observe("a", 1, 0, 10);
+    history.assert_violation(ViolationKind::Resurrected);
 }
 
 #[test]
-fn a_delete_of_an_entry_from_before_that_is_back_is_found() {
-    let mut history = History::new();
+fn resurrected_baseline_entry_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
-    history.sees("a", 1, 0, 10);
-    history.settle();
+    history.observe("a", 1, 0, 10);
+    history.advance_baseline();
     history.delete(2, "a");
-    history.assert_bad(FaultKind::Resurrected);
+    history.assert_violation(ViolationKind::Resurrected);
 }
 
 #[test]
-fn a_put_that_ran_beside_a_delete_may_win_or_lose() {
-    let mut history = History::new();
-    history.put(1, "a", 10).answer =
-        Answer::Applied { revision: Some(10), completed: 9, completed_at: Instant::now() };
+fn put_concurrent_with_delete_may_win_or_lose() {
+    let mut history = VerifierFixture::new();
+    history.put(1, "a", 10).outcome =
+        RequestOutcome::Applied { revision: Some(10), completed: 9, completed_at: Instant::now() };
     history.delete(2, "a");
-    history.assert_good();
-    history.sees("a", 1, 0, 10);
-    history.assert_good();
+    history.assert_valid();
+    history.observe("a", 1, 0, 10);
+    history.assert_valid();
 }
 
 #[test]
-fn a_delete_before_a_put_does_not_explain_its_loss() {
-    let mut history = History::new();
+fn earlier_delete_does_not_explain_a_lost_put() {
+    let mut history = VerifierFixture::new();
     history.delete(1, "a");
     history.put(2, "a", 10);
-    history.assert_bad(FaultKind::Lost);
+    history.assert_violation(ViolationKind::Lost);
 }
 
 #[test]
-fn a_half_batch_is_found() {
-    let mut history = History::new();
+fn partial_batch_is_detected() {
+    let mut history = VerifierFixture::new();
     history.op(1, &["a", "b"], PUT, None);
-    history.assert_good();
-    history.sees("a", 1, 0, 10);
-    history.assert_bad(FaultKind::PartialBatch);
-    history.sees("b", 1, 1, 10);
-    history.assert_good();
-    history.sees("b", 1, 1, 11);
-    history.assert_bad(FaultKind::Revision);
+    history.assert_valid();
+    history.observe("a", 1, 0, 10);
+    history.assert_violation(ViolationKind::PartialBatch);
+    history.observe("b", 1, 1, 10);
+    history.assert_valid();
+    history.observe("b", 1, 1, 11);
+    history.assert_violation(ViolationKind::WrongRevision);
 }
 
 #[test]
-fn half_of_an_acknowledged_batch_is_lost() {
-    let mut history = History::new();
+fn partial_acknowledged_batch_counts_as_lost() {
+    let mut history = VerifierFixture::new();
     history.op(1, &["a", "b"], PUT, Some(Some(10)));
-    history.sees("a", 1, 0, 10);
-    history.assert_bad(FaultKind::Lost);
+    history.observe("a", 1, 0, 10);
+    history.assert_violation(ViolationKind::Lost);
 }
 
 #[test]
-fn a_write_answered_as_not_applied_that_is_there_is_found() {
-    let mut history = History::new();
-    history.op(1, &["a"], PUT, None).answer = Answer::NotApplied;
-    history.assert_good();
-    history.sees("a", 1, 0, 10);
-    history.assert_bad(FaultKind::NotAppliedIsThere);
+fn visible_write_reported_as_not_applied_is_detected() {
+    let mut history = VerifierFixture::new();
+    history.op(1, &["a"], PUT, None).outcome = RequestOutcome::NotApplied;
+    history.assert_valid();
+    history.observe("a", 1, 0, 10);
+    history.assert_violation(ViolationKind::RejectedWriteApplied);
 }
 
 #[test]
-fn wrong_bytes_are_found() {
-    let mut history = History::new();
+fn corrupt_value_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
-    history.sees("a", 1, 0, 10);
-    history.now.get_mut("a").unwrap().value = value::value(1, 0, 49);
-    history.assert_bad(FaultKind::Corrupt);
-    history.now.get_mut("a").unwrap().value = b"nobody's".as_slice().into();
-    history.assert_bad(FaultKind::Corrupt);
+    history.observe("a", 1, 0, 10);
+    history.current.get_mut("a").unwrap().value = value::value(1, 0, 49);
+    history.assert_violation(ViolationKind::Corrupt);
+    history.current.get_mut("a").unwrap().value = b"nobody's".as_slice().into();
+    history.assert_violation(ViolationKind::Corrupt);
 }
 
 #[test]
-fn a_revision_that_falls_is_found() {
-    let mut history = History::new();
+fn non_increasing_revision_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
     history.put(2, "a", 9);
-    history.sees("a", 1, 0, 10);
-    history.assert_bad(FaultKind::Revision);
-    let mut history = History::new();
+    history.observe("a", 1, 0, 10);
+    history.assert_violation(ViolationKind::WrongRevision);
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
     history.delete(2, "a");
-    history.settle();
+    history.advance_baseline();
     history.put(3, "a", 10);
-    history.sees("a", 3, 0, 10);
-    history.assert_bad(FaultKind::Revision);
+    history.observe("a", 3, 0, 10);
+    history.assert_violation(ViolationKind::WrongRevision);
 }
 
 #[test]
-fn a_condition_met_twice_is_found() {
-    let mut history = History::new();
+fn condition_satisfied_twice_is_detected() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 10);
     history.put(2, "a", 11).if_match = Some(10);
     history.put(3, "a", 12).if_match = Some(10);
-    history.sees("a", 3, 0, 12);
-    history.assert_bad(FaultKind::Condition);
+    history.observe("a", 3, 0, 12);
+    history.assert_violation(ViolationKind::LostUpdate);
     history.ops[2].if_match = Some(11);
-    history.assert_good();
+    history.assert_valid();
 }
 
 #[test]
-fn expiry_explains_absence_in_time_and_no_sooner() {
-    let mut history = History::new();
+fn key_must_expire_neither_early_nor_late() {
+    let mut history = VerifierFixture::new();
     history.op(
         1,
         &["a"],
-        Change::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
+        KeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
         Some(Some(10)),
     );
-    assert!(!history.faults(Duration::ZERO).is_empty(), "gone before its time");
-    assert_eq!(history.faults(Duration::from_secs(1)), []);
-    history.sees("a", 1, 0, 10);
-    assert_eq!(history.faults(Duration::from_secs(1)), []);
-    let faults = history.faults(Duration::from_secs(4));
+    assert!(!history.violations(Duration::ZERO).is_empty(), "gone before its time");
+    assert_eq!(history.violations(Duration::from_secs(1)), []);
+    history.observe("a", 1, 0, 10);
+    assert_eq!(history.violations(Duration::from_secs(1)), []);
+    let violations = history.violations(Duration::from_secs(4));
     assert!(
-        faults.iter().any(|fault| fault.kind == FaultKind::Resurrected),
-        "there after its time: {faults:?}"
+        violations.iter().any(|violation| violation.kind == ViolationKind::Resurrected),
+        "there after its time: {violations:?}"
     );
 }
 
 /// On a busy machine, reading the store takes long enough for keys to expire meanwhile.
 #[test]
-fn a_key_that_expires_while_the_store_is_read_is_not_lost() {
-    let mut history = History::new();
+fn key_expiring_during_the_scan_is_not_lost() {
+    let mut history = VerifierFixture::new();
     history.put(1, "a", 1);
     history.op(
         2,
         &["a"],
-        Change::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
+        KeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
         Some(Some(2)),
     );
-    let (before, at) = (Duration::from_millis(900), Duration::from_millis(1_100));
-    assert_eq!(history.faults_read_between(before, at), []);
-    let faults = history.faults_read_between(before, before);
+    let (before, after) = (Duration::from_millis(900), Duration::from_millis(1_100));
+    assert_eq!(history.violations_when_read_between(before, after), []);
+    let violations = history.violations_when_read_between(before, before);
     assert!(
-        faults.iter().any(|fault| fault.kind == FaultKind::Lost),
-        "it was read before it could expire: {faults:?}"
+        violations.iter().any(|violation| violation.kind == ViolationKind::Lost),
+        "it was read before it could expire: {violations:?}"
     );
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::journal::{Answer, Op};
+use crate::journal::{Op, RequestOutcome};
 
 /// An entry as it was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,11 +14,11 @@ pub(crate) struct ReadEntry {
     pub(crate) revision: u64,
     pub(crate) value: Bytes,
     /// Whether it has a TTL.
-    pub(crate) expires: bool,
+    pub(crate) has_ttl: bool,
 }
 
 /// All entries of the store.
-pub(crate) type Contents = BTreeMap<String, ReadEntry>;
+pub(crate) type StoreContents = BTreeMap<String, ReadEntry>;
 
 /// The time in which the store was read, page by page. Each key was read at an unknown time in between.
 #[derive(Debug, Clone, Copy)]
@@ -30,21 +30,21 @@ pub(crate) struct ReadInterval {
 /// The state of the store before the requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Baseline {
-    pub(crate) contents: Contents,
+    pub(crate) contents: StoreContents,
     /// The greatest revision of each key so far, deleted keys included.
-    pub(crate) highest: BTreeMap<String, u64>,
+    pub(crate) highest_revisions: BTreeMap<String, u64>,
 }
 
 /// A violation of a guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) kind: FaultKind,
+pub(crate) struct DurabilityViolation {
+    pub(crate) kind: ViolationKind,
     pub(crate) key: String,
     pub(crate) detail: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FaultKind {
+pub(crate) enum ViolationKind {
     /// An acknowledged write was lost.
     Lost,
     /// A deleted, replaced or expired value is back.
@@ -54,16 +54,16 @@ pub(crate) enum FaultKind {
     /// The retry of an idempotent request was applied again.
     AppliedTwice,
     /// A write was applied, though its response said "not applied".
-    NotAppliedIsThere,
+    RejectedWriteApplied,
     /// The value differs from what was written.
     Corrupt,
     /// A revision did not increase, or differs from the one in the response.
-    Revision,
+    WrongRevision,
     /// A conditional write succeeded, though another write came in between (lost update).
-    Condition,
+    LostUpdate,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for DurabilityViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}: {}", self.kind, self.key, self.detail)
     }
@@ -71,26 +71,26 @@ impl fmt::Display for Fault {
 
 impl Baseline {
     /// The state for the next check.
-    pub(crate) fn after(&self, ops: &[Op], now: &Contents) -> Baseline {
-        let mut highest = self.highest.clone();
+    pub(crate) fn after(&self, ops: &[Op], current: &StoreContents) -> Baseline {
+        let mut highest_revisions = self.highest_revisions.clone();
         let mut raise = |key: &str, revision: u64| {
-            let known = highest.entry(key.to_owned()).or_default();
+            let known = highest_revisions.entry(key.to_owned()).or_default();
             *known = revision.max(*known);
         };
-        for (key, entry) in now {
+        for (key, entry) in current {
             raise(key, entry.revision);
         }
         for op in ops {
-            if let Answer::Applied { revision: Some(revision), .. } = op.answer {
+            if let RequestOutcome::Applied { revision: Some(revision), .. } = op.outcome {
                 op.writes.iter().for_each(|write| raise(&write.key, revision));
             }
         }
-        Baseline { contents: now.clone(), highest }
+        Baseline { contents: current.clone(), highest_revisions }
     }
 }
 
 /// The part of a request that concerns one key.
-pub(crate) struct Request<'a> {
+pub(crate) struct KeyRequest<'a> {
     pub(crate) op: &'a Op,
     pub(crate) item: usize,
 }

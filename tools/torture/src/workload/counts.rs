@@ -6,93 +6,93 @@ use super::request::Ack;
 
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RequestKind {
     Put,
     Overwrite,
     Conditional,
     Delete,
     Batch,
     Idempotent,
-    Repeat,
+    Retry,
     Large,
     Expiring,
 }
 
-const KINDS: [(Kind, &str); 9] = [
-    (Kind::Put, "creations"),
-    (Kind::Overwrite, "overwrites"),
-    (Kind::Conditional, "conditional"),
-    (Kind::Delete, "deletes"),
-    (Kind::Batch, "batches"),
-    (Kind::Idempotent, "idempotent"),
-    (Kind::Repeat, "repeats"),
-    (Kind::Large, "large"),
-    (Kind::Expiring, "expiring"),
+const KINDS: [(RequestKind, &str); 9] = [
+    (RequestKind::Put, "creations"),
+    (RequestKind::Overwrite, "overwrites"),
+    (RequestKind::Conditional, "conditional"),
+    (RequestKind::Delete, "deletes"),
+    (RequestKind::Batch, "batches"),
+    (RequestKind::Idempotent, "idempotent"),
+    (RequestKind::Retry, "retries"),
+    (RequestKind::Large, "large"),
+    (RequestKind::Expiring, "expiring"),
 ];
 
 /// Acknowledged requests by kind.
 #[derive(Debug, Default)]
-pub(crate) struct Counts([AtomicU64; KINDS.len()]);
+pub(crate) struct AckCounts([AtomicU64; KINDS.len()]);
 
-impl Counts {
+impl AckCounts {
     /// Counts one acknowledgement.
-    pub(crate) fn add(&self, kind: Kind, ack: &Ack) {
+    pub(crate) fn add(&self, kind: RequestKind, ack: &Ack) {
         let kind = match kind {
-            Kind::Put if !ack.created => Kind::Overwrite,
+            RequestKind::Put if !ack.created => RequestKind::Overwrite,
             // A delete of an absent key is no write.
-            Kind::Delete if !ack.created => return,
+            RequestKind::Delete if !ack.created => return,
             kind => kind,
         };
-        self.raise(kind, 1);
+        self.increment(kind, 1);
     }
 
     /// Adds the counts of another load.
-    pub(crate) fn add_all(&self, other: &Counts) {
+    pub(crate) fn add_all(&self, other: &AckCounts) {
         for (kind, _) in KINDS {
-            self.raise(kind, other.of(kind));
+            self.increment(kind, other.get(kind));
         }
     }
 
-    pub(crate) fn of(&self, kind: Kind) -> u64 {
+    pub(crate) fn get(&self, kind: RequestKind) -> u64 {
         self.0.get(kind as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
     /// The kinds without a new acknowledgement since `before`.
-    pub(crate) fn missing_since(&self, before: &Counts) -> Vec<&'static str> {
+    pub(crate) fn missing_since(&self, before: &AckCounts) -> Vec<&'static str> {
         KINDS
             .iter()
-            .filter(|(kind, _)| self.of(*kind) <= before.of(*kind))
+            .filter(|(kind, _)| self.get(*kind) <= before.get(*kind))
             .map(|(_, name)| *name)
             .collect()
     }
 
     /// A snapshot of the counts.
-    pub(crate) fn copy(&self) -> Counts {
-        let copy = Counts::default();
-        copy.add_all(self);
-        copy
+    pub(crate) fn snapshot(&self) -> AckCounts {
+        let snapshot = AckCounts::default();
+        snapshot.add_all(self);
+        snapshot
     }
 
     /// What was acknowledged since `before`, a copy of these counts.
-    pub(crate) fn since(&self, before: &Counts) -> Counts {
-        let since = Counts::default();
+    pub(crate) fn since(&self, before: &AckCounts) -> AckCounts {
+        let since = AckCounts::default();
         for (kind, _) in KINDS {
-            since.raise(kind, self.of(kind).saturating_sub(before.of(kind)));
+            since.increment(kind, self.get(kind).saturating_sub(before.get(kind)));
         }
         since
     }
 
     /// The sum over all kinds.
     pub(crate) fn total(&self) -> u64 {
-        KINDS.iter().map(|(kind, _)| self.of(*kind)).sum()
+        KINDS.iter().map(|(kind, _)| self.get(*kind)).sum()
     }
 
     /// "12 creations, 7 overwrites, ..."
-    pub(crate) fn text(&self) -> String {
-        KINDS.map(|(kind, name)| format!("{} {name}", self.of(kind))).join(", ")
+    pub(crate) fn summary(&self) -> String {
+        KINDS.map(|(kind, name)| format!("{} {name}", self.get(kind))).join(", ")
     }
 
-    fn raise(&self, kind: Kind, by: u64) {
+    fn increment(&self, kind: RequestKind, by: u64) {
         if let Some(count) = self.0.get(kind as usize) {
             count.fetch_add(by, Ordering::Relaxed);
         }

@@ -15,92 +15,96 @@ use parking_lot::Mutex;
 use rand::Rng as _;
 use tokio::task::JoinSet;
 
-use crate::journal::{Answer, Change, Journal, Op};
-use choose::Chooser;
+use crate::journal::{Journal, KeyChange, Op, RequestOutcome};
 pub(crate) use choose::PREFIX;
-pub(crate) use counts::{Counts, Kind};
+use choose::RequestGenerator;
+pub(crate) use counts::{AckCounts, RequestKind};
 
 /// The number of concurrent tasks.
 pub(crate) const TASKS: u32 = 16;
 
 /// The time-out for requests in flight when a load is stopped. It exceeds the client's own time-outs and retries.
-const DRAIN_MAX: Duration = Duration::from_secs(120);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Back-off after a transient error, so that a failing server is not flooded.
-const AFTER_ERROR: Duration = Duration::from_millis(20);
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The size of a load.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
+pub(crate) struct LoadConfig {
     pub(crate) keys: u32,
     /// The longest pause of a task between two requests.
     pub(crate) pause_max: Duration,
 }
 
-impl Default for Shape {
+impl Default for LoadConfig {
     fn default() -> Self {
         Self { keys: 400, pause_max: Duration::ZERO }
     }
 }
 
 /// The state that the tasks share.
-pub(crate) struct Shared {
+pub(crate) struct LoadState {
     /// One client per node of the store. Each request goes to a random node.
     clients: Vec<Client>,
-    shape: Shape,
-    ended: AtomicBool,
+    config: LoadConfig,
+    stopped: AtomicBool,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: AckCounts,
     /// Responses that are wrong by themselves.
-    pub(crate) faults: Mutex<Vec<String>>,
+    pub(crate) violations: Mutex<Vec<String>>,
     /// Failed requests: the id and the status of the response, which is 0 for a broken connection.
     pub(crate) failures: Mutex<Vec<(u64, u16)>>,
 }
 
 /// A running load, aborted when it is dropped.
-pub(crate) struct Load {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct RunningLoad {
+    pub(crate) shared: Arc<LoadState>,
     tasks: JoinSet<()>,
 }
 
-impl Load {
+impl RunningLoad {
     /// Starts the tasks.
-    pub(crate) fn start(clients: &[Client], journal: &Arc<Journal>, shape: Shape) -> Load {
-        let shared = Arc::new(Shared {
+    pub(crate) fn start(
+        clients: &[Client],
+        journal: &Arc<Journal>,
+        config: LoadConfig,
+    ) -> RunningLoad {
+        let shared = Arc::new(LoadState {
             clients: clients.to_vec(),
-            shape,
-            ended: AtomicBool::new(false),
+            config,
+            stopped: AtomicBool::new(false),
             journal: Arc::clone(journal),
-            counts: Counts::default(),
-            faults: Mutex::default(),
+            counts: AckCounts::default(),
+            violations: Mutex::default(),
             failures: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
         for _ in 0..TASKS {
             let shared = Arc::clone(&shared);
-            tasks.spawn(async move { write_until_the_end(&shared).await });
+            tasks.spawn(async move { write_until_stopped(&shared).await });
         }
-        Load { shared, tasks }
+        RunningLoad { shared, tasks }
     }
 
     /// Aborts the tasks. Requests in flight have an unknown outcome.
-    pub(crate) async fn end(mut self) -> Arc<Shared> {
+    pub(crate) async fn abort(mut self) -> Arc<LoadState> {
         self.tasks.shutdown().await;
         self.shared
     }
 
     /// Stops the tasks once their requests are answered. Needed if the servers keep running, which might still apply an aborted request.
-    pub(crate) async fn drain(mut self) -> anyhow::Result<Arc<Shared>> {
-        self.shared.ended.store(true, Ordering::Relaxed);
+    pub(crate) async fn drain(mut self) -> anyhow::Result<Arc<LoadState>> {
+        self.shared.stopped.store(true, Ordering::Relaxed);
         let all = async { while self.tasks.join_next().await.is_some() {} };
-        tokio::time::timeout(DRAIN_MAX, all)
+        tokio::time::timeout(DRAIN_TIMEOUT, all)
             .await
-            .with_context(|| format!("requests without a response after {DRAIN_MAX:?}"))?;
+            .with_context(|| format!("requests without a response after {DRAIN_TIMEOUT:?}"))?;
         Ok(self.shared)
     }
 }
 
-impl Shared {
+impl LoadState {
     fn client(&self) -> anyhow::Result<&Client> {
         self.clients
             .get(rand::rng().random_range(0..self.clients.len().max(1)))
@@ -108,39 +112,40 @@ impl Shared {
     }
 }
 
-async fn write_until_the_end(shared: &Shared) {
-    let mut chooser = Chooser::new(shared.shape.keys);
-    while !shared.ended.load(Ordering::Relaxed) {
-        if !shared.shape.pause_max.is_zero() {
-            tokio::time::sleep(shared.shape.pause_max.mul_f64(rand::random())).await;
+async fn write_until_stopped(shared: &LoadState) {
+    let mut generator = RequestGenerator::new(shared.config.keys);
+    while !shared.stopped.load(Ordering::Relaxed) {
+        if !shared.config.pause_max.is_zero() {
+            tokio::time::sleep(shared.config.pause_max.mul_f64(rand::random())).await;
         }
         let Ok(client) = shared.client() else {
             return;
         };
-        let choice = chooser.choose();
-        let ticket = shared.journal.begin(None, choice.writes, choice.if_match, choice.idempotency);
-        let Some(op) = shared.journal.op(ticket) else {
+        let planned = generator.choose();
+        let handle =
+            shared.journal.begin(None, planned.writes, planned.if_match, planned.idempotency_key);
+        let Some(op) = shared.journal.op(handle) else {
             return;
         };
         match request::send(client, &op).await {
             Ok(ack) => {
-                let deleted = op.writes.iter().all(|write| write.change == Change::Delete);
+                let deleted = op.writes.iter().all(|write| write.change == KeyChange::Delete);
                 match (deleted, ack.created) {
                     // A delete that found nothing changed nothing.
-                    (true, false) => shared.journal.not_applied(ticket),
-                    (true, true) => shared.journal.applied(ticket, None),
-                    (false, _) => shared.journal.applied(ticket, Some(ack.revision)),
+                    (true, false) => shared.journal.not_applied(handle),
+                    (true, true) => shared.journal.applied(handle, None),
+                    (false, _) => shared.journal.applied(handle, Some(ack.revision)),
                 }
-                shared.counts.add(choice.kind, &ack);
-                chooser.learn(&op, &ack);
-                if op.idempotency.is_some() {
-                    repeat_now(shared, &op, ack.revision).await;
+                shared.counts.add(planned.kind, &ack);
+                generator.observe(&op, &ack);
+                if op.idempotency_key.is_some() {
+                    check_replay(shared, &op, ack.revision).await;
                 }
             }
             Err(error) => {
                 // The client retries idempotent requests by itself, so its last error says nothing about the attempts before.
-                if error.outcome() == WriteOutcome::NotApplied && op.idempotency.is_none() {
-                    shared.journal.not_applied(ticket);
+                if error.outcome() == WriteOutcome::NotApplied && op.idempotency_key.is_none() {
+                    shared.journal.not_applied(handle);
                 }
                 record_failure(shared, &op, &error).await;
             }
@@ -149,28 +154,28 @@ async fn write_until_the_end(shared: &Shared) {
 }
 
 /// Retries an acknowledged idempotent request at once: its response must be replayed.
-async fn repeat_now(shared: &Shared, op: &Op, revision: u64) {
+async fn check_replay(shared: &LoadState, op: &Op, revision: u64) {
     let Ok(client) = shared.client() else {
         return;
     };
-    if let Ok(again) = request::send(client, op).await {
-        if again.replayed && again.revision == revision {
-            shared.counts.add(Kind::Repeat, &again);
+    if let Ok(retry) = request::send(client, op).await {
+        if retry.replayed && retry.revision == revision {
+            shared.counts.add(RequestKind::Retry, &retry);
         } else {
-            let fault = format!(
+            let violation = format!(
                 "operation {}: answered revision {revision}, its repeat {} (replayed: {})",
-                op.id, again.revision, again.replayed
+                op.id, retry.revision, retry.replayed
             );
-            shared.faults.lock().push(fault);
+            shared.violations.lock().push(violation);
         }
     }
 }
 
-async fn record_failure(shared: &Shared, op: &Op, error: &ClientError) {
+async fn record_failure(shared: &LoadState, op: &Op, error: &ClientError) {
     match error {
         ClientError::ConditionFailed { .. } => return,
         ClientError::Refused { .. } | ClientError::Untrusted { .. } | ClientError::Address(_) => {
-            shared.faults.lock().push(format!("operation {} was refused: {error}", op.id));
+            shared.violations.lock().push(format!("operation {} was refused: {error}", op.id));
         }
         ClientError::Connect { .. }
         | ClientError::Interrupted { .. }
@@ -179,10 +184,10 @@ async fn record_failure(shared: &Shared, op: &Op, error: &ClientError) {
             shared.failures.lock().push((op.id, error.status().unwrap_or_default()));
         }
     }
-    tokio::time::sleep(AFTER_ERROR).await;
+    tokio::time::sleep(ERROR_BACKOFF).await;
 }
 
 /// Whether a request was answered as applied.
 pub(crate) fn is_applied(op: &Op) -> bool {
-    matches!(op.answer, Answer::Applied { .. })
+    matches!(op.outcome, RequestOutcome::Applied { .. })
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_client::{BatchItem, Client, ClientError, DeleteOptions, PutOptions};
 use kvstore_types::{Condition, IdempotencyKey, Key, Revision, Ttl};
 
-use crate::journal::{Change, Op};
+use crate::journal::{KeyChange, Op};
 
 /// The content of an acknowledgement.
 #[derive(Debug, Clone, Copy)]
@@ -19,52 +19,46 @@ pub(crate) struct Ack {
 
 /// Sends a request and returns its acknowledgement.
 pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
-    let idempotency = op.idempotency.as_deref().and_then(|name| IdempotencyKey::new(name).ok());
+    let idempotency = op.idempotency_key.as_deref().and_then(|name| IdempotencyKey::new(name).ok());
     let condition = op.if_match.map(|revision| Condition::Revision(Revision(revision)));
     match op.writes.as_slice() {
         [write] => {
             let key = key(&write.key)?;
             match write.change {
-                Change::Delete => {
+                KeyChange::Delete => {
                     let created =
                         client.delete(&key, &DeleteOptions { condition, idempotency }).await?;
                     Ok(Ack { revision: 0, created, replayed: false })
                 }
-                Change::Put { .. } => {
+                KeyChange::Put { .. } => {
                     let options = PutOptions {
                         ttl: ttl(write.change),
                         condition,
                         idempotency,
                         ..PutOptions::default()
                     };
-                    let answer =
+                    let response =
                         client.put(&key, op.value(0).unwrap_or_default(), &options).await?;
                     Ok(Ack {
-                        revision: answer.entry.revision.0,
-                        created: answer.created,
-                        replayed: answer.replayed,
+                        revision: response.entry.revision.0,
+                        created: response.created,
+                        replayed: response.replayed,
                     })
                 }
             }
         }
         writes => {
-            let item =
-                |(item, write): (usize, &crate::journal::Write)| -> Result<BatchItem, ClientError> {
-                    let value = op.value(item).unwrap_or_default();
-                    Ok(BatchItem {
-                        key: key(&write.key)?,
-                        value,
-                        ttl: ttl(write.change),
-                        condition: None,
-                    })
-                };
+            let item = |(item, write): (usize, &crate::journal::KeyWrite)| -> Result<BatchItem, ClientError> {
+                let value = op.value(item).unwrap_or_default();
+                Ok(BatchItem { key: key(&write.key)?, value, ttl: ttl(write.change), condition: None })
+            };
             let items: Vec<BatchItem> =
                 writes.iter().enumerate().map(item).collect::<Result<_, _>>()?;
-            let answer = client.batch(&items, idempotency.as_ref()).await?;
+            let response = client.batch(&items, idempotency.as_ref()).await?;
             Ok(Ack {
-                revision: answer.revision.unwrap_or_default().0,
+                revision: response.revision.unwrap_or_default().0,
                 created: false,
-                replayed: answer.replayed,
+                replayed: response.replayed,
             })
         }
     }
@@ -105,9 +99,9 @@ fn key(name: &str) -> Result<Key, ClientError> {
         .map_err(|error| ClientError::BadAnswer(format!("the load made a bad key: {error}")))
 }
 
-fn ttl(change: Change) -> Option<Ttl> {
+fn ttl(change: KeyChange) -> Option<Ttl> {
     match change {
-        Change::Put { ttl: Some(ttl), .. } => Ttl::from_seconds(ttl.as_secs()).ok(),
-        Change::Put { ttl: None, .. } | Change::Delete => None,
+        KeyChange::Put { ttl: Some(ttl), .. } => Ttl::from_seconds(ttl.as_secs()).ok(),
+        KeyChange::Put { ttl: None, .. } | KeyChange::Delete => None,
     }
 }

@@ -21,26 +21,26 @@ fn entry(value: impl Into<Bytes>) -> Entry {
 }
 
 #[test]
-fn an_entry_reads_as_the_contract_says() {
+fn entry_matches_the_wire_format() {
     let mut out = Vec::new();
     write_entry(&mut out, &entry("Ada\n"));
-    let wanted = concat!(
+    let expected = concat!(
         r#"{"key":"user:\"1","value":"Ada\n","version":1,"revision":42,"#,
         r#""created_at":"2026-11-22T21:00:00.000000Z","updated_at":"2026-11-22T21:00:00.000000Z"}"#
     );
-    assert_eq!(String::from_utf8(out).unwrap(), wanted);
+    assert_eq!(String::from_utf8(out).unwrap(), expected);
 }
 
 #[test]
-fn the_writer_has_the_members_of_the_wire_type() {
-    let mut whole = Entry { media_type: MediaType::new("a/b").ok(), ..entry(vec![0xff]) };
-    whole.header.expires_at = Some(whole.header.created_at);
+fn serialized_fields_match_the_wire_type() {
+    let mut full = Entry { media_type: MediaType::new("a/b").ok(), ..entry(vec![0xff]) };
+    full.header.expires_at = Some(full.header.created_at);
     let required = WireEntry::MEMBERS
         .iter()
-        .filter(|member| !member.is_optional)
-        .map(|member| member.name)
+        .filter(|field| !field.is_optional)
+        .map(|field| field.name)
         .collect();
-    for (entry, names) in [(whole, WireEntry::NAMES.to_vec()), (entry("Ada"), required)] {
+    for (entry, names) in [(full, WireEntry::NAMES.to_vec()), (entry("Ada"), required)] {
         let mut out = Vec::new();
         write_entry(&mut out, &entry);
         let read = WireEntry::parse(str::from_utf8(&out).unwrap(), |name, _| {
@@ -52,7 +52,7 @@ fn the_writer_has_the_members_of_the_wire_type() {
 }
 
 #[test]
-fn times_and_texts_are_written_alike_whatever_way_they_take() {
+fn strings_and_timestamps_are_correct_on_fast_and_slow_paths() {
     let mut out = Vec::new();
     for byte in 0..=0x7f_u8 {
         let text = format!("before {} after", char::from(byte));
@@ -74,18 +74,22 @@ fn times_and_texts_are_written_alike_whatever_way_they_take() {
 }
 
 #[test]
-fn a_stream_of_chunks_holds_the_same_as_one_piece() {
+fn chunked_body_preserves_every_value() {
     let long_text = "añ\"日本".repeat(40_000);
     let long_bytes: Vec<u8> = (0..200_000_u32).map(|at| (at * 7 + at / 251) as u8).collect();
     let long_json = Entry {
         media_type: Some(MediaType::json()),
         ..entry(format!("[{}1]", "1.10, ".repeat(40_000)))
     };
-    let lines =
+    let elements =
         [entry("short"), entry(long_text.clone()), entry(long_bytes.clone()), entry(""), long_json]
-            .map(Line::Entry);
-    let lines = lines.into_iter().chain([Line::Null, Line::Json(b"{}".to_vec())]).collect();
-    let body = lines_body(b"[".to_vec(), lines, b"]".to_vec(), Budget::default().nothing());
+            .map(ArrayElement::Entry);
+    let elements = elements
+        .into_iter()
+        .chain([ArrayElement::Null, ArrayElement::Json(b"{}".to_vec())])
+        .collect();
+    let body =
+        array_body(b"[".to_vec(), elements, b"]".to_vec(), Budget::default().empty_reservation());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let bytes = runtime.block_on(body.collect()).unwrap().to_bytes();
     let parsed: Vec<serde_json::Value> = serde_json::from_slice(&bytes).unwrap();

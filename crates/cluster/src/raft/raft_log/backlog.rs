@@ -46,7 +46,7 @@ impl RaftLog {
     }
 
     /// Waits until the leader of this term may append. `false` where it never may: its term is over, or its log has failed.
-    pub(crate) async fn room_for_leader(&self, term: u64) -> bool {
+    pub(crate) async fn wait_for_capacity(&self, term: u64) -> bool {
         let mut progress = self.progress();
         while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX
             && !mutant::is("gathers-unsynced-entries")

@@ -11,16 +11,16 @@ use kvstore_embedded::replication::{ClosedSegment, LogOffset};
 use openraft::{EntryPayload, LogIdOptionExt as _, storage::IOFlushed};
 
 use super::{
-    files::Files,
-    step::{RecordPlace, Step},
+    files::LogFiles,
     sync_times::SyncTimes,
+    update::{LogUpdate, RecordLocation},
 };
 use crate::raft::raft_types::{Entry, LogId, Types, Vote};
 
 /// Between two places that are known there is about so much log.
-const PLACE_EVERY_BYTES: u64 = 64 << 10;
+const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
 /// A piece of the log that is read or sent at once ends with the entry that makes it this large. A leader has one in memory for each follower.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A closed file of the log.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +36,7 @@ pub(crate) struct LogFile {
 }
 
 #[derive(Default)]
-pub(super) struct Contents {
+pub(super) struct LogContents {
     /// The last entry that is not in the log any more.
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
@@ -48,10 +48,10 @@ pub(super) struct Contents {
     /// Entries that are on disk stay in `recent` up to so many bytes, for nodes that are a moment behind.
     recent_bytes_max: u64,
     /// Where records begin, by the index of their first entry.
-    places: BTreeMap<u64, RecordPlace>,
+    locations: BTreeMap<u64, RecordLocation>,
     /// The index after the last entry that is on disk.
     written: u64,
-    pub(super) queue: Vec<Step>,
+    pub(super) queue: Vec<LogUpdate>,
     /// Memory of the entries that are queued or being written.
     pub(super) unsynced_bytes: u64,
     pub(super) syncs: SyncTimes,
@@ -71,26 +71,26 @@ fn entry_bytes(entry: &Entry) -> u64 {
     64 + if let EntryPayload::Normal(proposal) = &entry.payload { proposal.bytes() } else { 0 }
 }
 
-impl Contents {
+impl LogContents {
     /// Reads the files. Entries after `applied` come into memory.
     pub(super) fn read(
-        files: &Files,
+        files: &LogFiles,
         applied: Option<&LogId>,
         recent_bytes_max: u64,
     ) -> io::Result<Self> {
         let mut contents = Self { recent_bytes_max, ..Self::default() };
-        files.read_all(applied.copied().next_index(), &mut |place, record| {
+        files.read_all(applied.copied().next_index(), &mut |location, record| {
             (contents.vote, contents.committed) = (record.vote, record.committed);
-            for step in record.steps {
+            for update in record.updates {
                 if contents.last.is_none() {
-                    (contents.purged, contents.last) = (step.previous, step.previous);
+                    (contents.purged, contents.last) = (update.previous, update.previous);
                 }
-                contents.begin_after(step.previous);
-                if let Some(first) = step.ids.first() {
-                    contents.note_place(first.index, place);
-                    contents.last = step.ids.last().copied();
+                contents.continue_after(update.previous);
+                if let Some(first) = update.ids.first() {
+                    contents.index_record(first.index, location);
+                    contents.last = update.ids.last().copied();
                 }
-                step.entries.into_iter().for_each(|entry| contents.keep(entry));
+                update.entries.into_iter().for_each(|entry| contents.push_recent(entry));
                 while contents.recent_bytes > recent_bytes_max {
                     contents.drop_oldest();
                 }
@@ -100,7 +100,7 @@ impl Contents {
         Ok(contents)
     }
 
-    fn keep(&mut self, entry: Entry) {
+    fn push_recent(&mut self, entry: Entry) {
         self.recent_bytes += entry_bytes(&entry);
         self.recent.push_back(entry);
     }
@@ -109,21 +109,21 @@ impl Contents {
         self.recent_bytes -= self.recent.pop_front().as_ref().map_or(0, entry_bytes);
     }
 
-    fn note_place(&mut self, first: u64, place: RecordPlace) {
-        let is_near = |(_, last): (&u64, &RecordPlace)| {
-            last.place.segment == place.place.segment
-                && place.place.offset < last.place.offset + PLACE_EVERY_BYTES
+    fn index_record(&mut self, first: u64, location: RecordLocation) {
+        let is_near = |(_, last): (&u64, &RecordLocation)| {
+            last.start.segment == location.start.segment
+                && location.start.offset < last.start.offset + INDEX_INTERVAL_BYTES
         };
-        if self.places.is_empty() {
-            self.deletable = self.deletable.max(place.number.saturating_sub(1));
+        if self.locations.is_empty() {
+            self.deletable = self.deletable.max(location.number.saturating_sub(1));
         }
-        if !self.places.last_key_value().is_some_and(is_near) {
-            self.places.insert(first, place);
+        if !self.locations.last_key_value().is_some_and(is_near) {
+            self.locations.insert(first, location);
         }
     }
 
     /// Has the log end with an entry that it has, or go on after one that it lacks.
-    pub(super) fn begin_after(&mut self, previous: Option<LogId>) {
+    pub(super) fn continue_after(&mut self, previous: Option<LogId>) {
         if previous == self.last {
             return;
         }
@@ -131,7 +131,7 @@ impl Contents {
         if next > self.last.next_index() {
             // What lies between came by a snapshot.
             self.recent.clear();
-            self.forget_places();
+            self.clear_locations();
             self.purged = previous;
         } else if next < self.purged.next_index() {
             // The oldest file begins with entries that a later record truncates.
@@ -141,7 +141,7 @@ impl Contents {
             self.recent.pop_back();
         }
         self.recent_bytes = self.recent.iter().map(entry_bytes).sum();
-        drop(self.places.split_off(&next));
+        drop(self.locations.split_off(&next));
         self.written = self.written.min(next);
         self.last = previous;
     }
@@ -152,16 +152,19 @@ impl Contents {
         for entry in &entries {
             self.last = Some(entry.log_id);
             self.unsynced_bytes += entry_bytes(entry);
-            self.keep(entry.clone());
+            self.push_recent(entry.clone());
         }
-        self.queue.push(Step { previous, entries, flushed });
+        self.queue.push(LogUpdate { previous, entries, flushed });
     }
 
     /// Whether an entry is in memory, and not another one in its place.
     fn has_recent(&self, id: &LogId) -> bool {
         let first = self.recent.front().map_or(u64::MAX, |entry| entry.log_id.index);
-        let place = id.index.checked_sub(first).and_then(|place| usize::try_from(place).ok());
-        place.and_then(|place| self.recent.get(place)).is_some_and(|entry| entry.log_id == *id)
+        let position =
+            id.index.checked_sub(first).and_then(|position| usize::try_from(position).ok());
+        position
+            .and_then(|position| self.recent.get(position))
+            .is_some_and(|entry| entry.log_id == *id)
     }
 
     /// Whether the entry of this index, if there is one, is in memory.
@@ -170,14 +173,14 @@ impl Contents {
     }
 
     /// Notes that steps are on disk.
-    pub(super) fn written(&mut self, steps: &[Step], place: LogOffset, number: u64) {
+    pub(super) fn written(&mut self, updates: &[LogUpdate], offset: LogOffset, number: u64) {
         self.is_full = false;
-        for step in steps {
-            self.unsynced_bytes -= step.entries.iter().map(entry_bytes).sum::<u64>();
-            if let Some((first, last)) = step.entries.first().zip(step.entries.last())
+        for update in updates {
+            self.unsynced_bytes -= update.entries.iter().map(entry_bytes).sum::<u64>();
+            if let Some((first, last)) = update.entries.first().zip(update.entries.last())
                 && self.has_recent(&last.log_id)
             {
-                self.note_place(first.log_id.index, RecordPlace { place, number });
+                self.index_record(first.log_id.index, RecordLocation { start: offset, number });
                 self.written = last.log_id.index + 1;
             }
         }
@@ -192,11 +195,14 @@ impl Contents {
     pub(super) fn purge(&mut self, upto: LogId) -> bool {
         self.purged = self.purged.max(Some(upto));
         // What comes after it may begin within that record.
-        if let Some((first, place)) =
-            self.places.range(..=upto.index + 1).next_back().map(|(first, place)| (*first, *place))
+        if let Some((first, location)) = self
+            .locations
+            .range(..=upto.index + 1)
+            .next_back()
+            .map(|(first, location)| (*first, *location))
         {
-            self.deletable = self.deletable.max(place.number.saturating_sub(1));
-            self.places = self.places.split_off(&first);
+            self.deletable = self.deletable.max(location.number.saturating_sub(1));
+            self.locations = self.locations.split_off(&first);
         }
         while self.recent.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
             self.drop_oldest();
@@ -204,14 +210,14 @@ impl Contents {
         let is_empty = self.last.next_index() <= self.purged.next_index();
         if is_empty {
             self.last = self.purged;
-            self.forget_places();
+            self.clear_locations();
         }
         is_empty
     }
 
     /// Has all files deleted that end before what comes next. A place that stayed would be taken for the first file's for ever.
-    fn forget_places(&mut self) {
-        if let Some((_, last)) = std::mem::take(&mut self.places).pop_last() {
+    fn clear_locations(&mut self) {
+        if let Some((_, last)) = std::mem::take(&mut self.locations).pop_last() {
             self.deletable = self.deletable.max(last.number);
         }
     }
@@ -224,7 +230,7 @@ impl Contents {
     /// The index of the first entry. A log that nothing was purged from may begin after 0.
     pub(super) fn first(&self) -> u64 {
         let found = self
-            .places
+            .locations
             .first_key_value()
             .map(|(first, _)| *first)
             .into_iter()
@@ -245,30 +251,31 @@ impl Contents {
     }
 
     /// Where to look for entries of this range: from a record on, up to before another one, if there is one.
-    pub(super) fn places_of(&self, range: &Range<u64>) -> Option<(LogOffset, Option<u64>)> {
-        let from = self.places.range(..=range.start).next_back().map(|(_, place)| place.place)?;
-        Some((from, self.places.range(range.end..).next().map(|(_, place)| place.number)))
+    pub(super) fn locate(&self, range: &Range<u64>) -> Option<(LogOffset, Option<u64>)> {
+        let from =
+            self.locations.range(..=range.start).next_back().map(|(_, location)| location.start)?;
+        Some((from, self.locations.range(range.end..).next().map(|(_, location)| location.number)))
     }
 
     /// The closed files that entries follow, oldest first.
     pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
         let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
-        let (mut places, mut bytes) = (self.places.iter().peekable(), 0);
+        let (mut locations, mut bytes) = (self.locations.iter().peekable(), 0);
         self.closed.iter().map_while(move |file| {
-            while places.next_if(|(_, place)| place.number <= file.last).is_some() {}
+            while locations.next_if(|(_, location)| location.number <= file.last).is_some() {}
             let earlier_bytes = bytes;
             bytes += file.bytes;
             Some(LogFile {
-                end: *places.peek()?.0,
+                end: *locations.peek()?.0,
                 earlier_bytes,
                 later_bytes: all_bytes - bytes,
-                age: file.closed.elapsed(),
+                age: file.closed_at.elapsed(),
             })
         })
     }
 
     /// Where a piece ends that begins with this entry: a read must not take all of the log into memory.
-    pub(super) fn piece_end(&self, from: u64) -> u64 {
+    pub(super) fn chunk_end(&self, from: u64) -> u64 {
         if self.is_recent(from) {
             let mut bytes = 0;
             let mut later = self
@@ -277,20 +284,20 @@ impl Contents {
                 .skip(self.recent.partition_point(|entry| entry.log_id.index < from));
             let last = later.find(|entry| {
                 bytes += entry_bytes(entry);
-                bytes >= PIECE_BYTES
+                bytes >= CHUNK_BYTES
             });
             return last.map_or(u64::MAX, |entry| entry.log_id.index + 1);
         }
-        let start = self.places.range(..=from).next_back().map(|(_, start)| start.place);
-        let is_far = |place: LogOffset| {
+        let start = self.locations.range(..=from).next_back().map(|(_, start)| start.start);
+        let is_far = |offset: LogOffset| {
             start.is_none_or(|start| {
-                place.segment != start.segment || place.offset >= start.offset + PIECE_BYTES
+                offset.segment != start.segment || offset.offset >= start.offset + CHUNK_BYTES
             })
         };
         let far = self
-            .places
+            .locations
             .range(from + 1..)
-            .find(|(_, later)| is_far(later.place))
+            .find(|(_, later)| is_far(later.start))
             .map(|(index, _)| *index);
         far.into_iter()
             .chain(self.recent.front().map(|entry| entry.log_id.index))

@@ -6,22 +6,22 @@ use kvstore_embedded::replication::{LogOffset, LogReader, Record};
 use kvstore_types::{DecodeError, encoding::Reader as _};
 use openraft::LogIdOptionExt as _;
 
-use super::step::{FORMAT, RecordPlace};
+use super::update::{FORMAT, RecordLocation};
 use crate::raft::{
     codec::{self, EncodedEntry, take_values},
     raft_types::{Entry, LogId, Vote},
 };
 
-pub(super) struct Files(LogReader);
+pub(super) struct LogFiles(LogReader);
 
 /// A record of the write-ahead log, with the entries that were asked for.
 pub(super) struct LogRecord {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
-    pub(super) steps: Vec<WrittenStep>,
+    pub(super) updates: Vec<StoredUpdate>,
 }
 
-pub(super) struct WrittenStep {
+pub(super) struct StoredUpdate {
     pub(super) previous: Option<LogId>,
     /// All entries.
     pub(super) ids: Vec<LogId>,
@@ -29,11 +29,11 @@ pub(super) struct WrittenStep {
     pub(super) entries: Vec<Entry>,
 }
 
-fn damaged(error: DecodeError) -> io::Error {
+fn corrupt(error: DecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-impl Files {
+impl LogFiles {
     pub(super) const fn new(reader: LogReader) -> Self {
         Self(reader)
     }
@@ -42,16 +42,19 @@ impl Files {
     pub(super) fn read_all(
         &self,
         from: u64,
-        take: &mut dyn FnMut(RecordPlace, LogRecord),
+        visit: &mut dyn FnMut(RecordLocation, LogRecord),
     ) -> io::Result<()> {
-        let (mut records, mut place, range) =
+        let (mut records, mut offset, range) =
             (self.0.records(), LogOffset::default(), from..u64::MAX);
         while let Some((record, next)) =
-            records.read(place, &mut |record| has_values_of(record, &range))?
+            records.read(offset, &mut |record| has_values_of(record, &range))?
         {
             let number = record.id.number;
-            take(RecordPlace { place, number }, decode(&record, &range).map_err(damaged)?);
-            place = next;
+            visit(
+                RecordLocation { start: offset, number },
+                decode(&record, &range).map_err(corrupt)?,
+            );
+            offset = next;
         }
         Ok(())
     }
@@ -60,21 +63,21 @@ impl Files {
     pub(super) fn read(
         &self,
         range: &Range<u64>,
-        (mut place, before): (LogOffset, Option<u64>),
+        (mut offset, before): (LogOffset, Option<u64>),
     ) -> io::Result<Vec<Entry>> {
         let (mut records, mut found) = (self.0.records(), Vec::new());
         while let Some((record, next)) =
-            records.read(place, &mut |record| has_values_of(record, range))?
+            records.read(offset, &mut |record| has_values_of(record, range))?
         {
             if before.is_some_and(|before| record.id.number >= before) {
                 break;
             }
-            for step in decode(&record, range).map_err(damaged)?.steps {
-                let next = step.previous.next_index();
+            for update in decode(&record, range).map_err(corrupt)?.updates {
+                let next = update.previous.next_index();
                 found.retain(|entry: &Entry| entry.log_id.index < next);
-                found.extend(step.entries);
+                found.extend(update.entries);
             }
-            place = next;
+            offset = next;
         }
         Ok(found)
     }
@@ -86,33 +89,33 @@ fn has_values_of(record: &Record, range: &Range<u64>) -> bool {
 }
 
 fn decode(record: &Record, range: &Range<u64>) -> Result<LogRecord, DecodeError> {
-    let (heads, mut values) = (&mut &record.heads[..], record.values.clone());
-    match heads.take_u8()? {
+    let (headers, mut values) = (&mut &record.entry_headers[..], record.values.clone());
+    match headers.take_u8()? {
         FORMAT => {}
         other => return Err(DecodeError::UnknownFormat(other)),
     }
     let mut decoded = LogRecord {
-        vote: codec::take_vote(heads)?,
-        committed: codec::take_log_id(heads)?,
-        steps: Vec::new(),
+        vote: codec::take_vote(headers)?,
+        committed: codec::take_log_id(headers)?,
+        updates: Vec::new(),
     };
-    while !heads.is_empty() {
-        let mut step = WrittenStep {
-            previous: codec::take_log_id(heads)?,
+    while !headers.is_empty() {
+        let mut update = StoredUpdate {
+            previous: codec::take_log_id(headers)?,
             ids: Vec::new(),
             entries: Vec::new(),
         };
-        let (count, first) = (heads.take_varint()?, heads.take_varint()?);
+        let (count, first) = (headers.take_varint()?, headers.take_varint()?);
         for index in first..first.saturating_add(count) {
-            let entry = EncodedEntry::take(heads, index)?;
-            step.ids.push(entry.id);
+            let entry = EncodedEntry::take(headers, index)?;
+            update.ids.push(entry.id);
             if range.contains(&index) {
-                step.entries.push(entry.decode(&mut values)?);
+                update.entries.push(entry.decode(&mut values)?);
             } else if !record.values.is_empty() {
                 take_values(&mut values, entry.values_len())?;
             }
         }
-        decoded.steps.push(step);
+        decoded.updates.push(update);
     }
     Ok(decoded)
 }

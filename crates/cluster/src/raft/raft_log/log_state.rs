@@ -3,13 +3,13 @@
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-use super::contents::Contents;
+use super::contents::LogContents;
 use crate::raft::raft_types::Vote;
 
 #[derive(Default)]
 pub(super) struct LogState {
     /// Never held during I/O.
-    pub(super) contents: Mutex<Contents>,
+    pub(super) contents: Mutex<LogContents>,
     /// Wakes the log's thread.
     pub(super) changed: Condvar,
     /// Wakes tasks: a record was written or could not be, or the vote changed.

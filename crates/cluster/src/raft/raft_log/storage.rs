@@ -17,7 +17,7 @@ use openraft::{
     type_config::TypeConfigExt as _,
 };
 
-use super::{RaftLog, contents::Contents, step::Step};
+use super::{RaftLog, contents::LogContents, update::LogUpdate};
 use crate::raft::raft_types::{Entry, LogId, Types, Vote};
 
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -46,7 +46,7 @@ struct Purged {
     wanted: u64,
 }
 
-fn check_start(contents: &Contents, range: &Range<u64>) -> io::Result<()> {
+fn check_start(contents: &LogContents, range: &Range<u64>) -> io::Result<()> {
     let first = contents.first();
     if range.start < first && !range.is_empty() {
         Err(io::Error::other(Purged { first, wanted: range.start }))
@@ -67,10 +67,10 @@ impl RaftLog {
         if in_files.is_empty() {
             return Ok(recent);
         }
-        let places = contents.places_of(&in_files);
+        let location = contents.locate(&in_files);
         drop(contents);
-        let mut entries = places
-            .map(|places| self.0.files.read(&in_files, places))
+        let mut entries = location
+            .map(|location| self.0.files.read(&in_files, location))
             .transpose()?
             .unwrap_or_default();
         if entries.len() as u64 != in_files.end - in_files.start {
@@ -90,20 +90,20 @@ impl RaftLog {
     ///
     /// # Errors
     /// The range begins before the log ([`is_purged`]), or the files can't be read.
-    pub(crate) fn read_piece(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let contents = self.contents();
         let start = if mutant::is("starts-with-a-hole") {
             range.start.max(contents.first())
         } else {
             range.start
         };
-        let end = range.end.min(contents.piece_end(start));
+        let end = range.end.min(contents.chunk_end(start));
         drop(contents);
         self.read(&(start..end))
     }
 
     /// Changes what is in the log, and has its thread do what follows from that.
-    fn change(&self, change: impl FnOnce(&mut Contents)) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce(&mut LogContents)) -> io::Result<()> {
         let mut contents = self.contents();
         if let Some(failure) = &contents.failure {
             return Err(io::Error::other(failure.clone()));
@@ -126,7 +126,7 @@ impl RaftLogReader<Types> for RaftLog {
 
     /// For senders. One that is ending may ask for what was purged meanwhile: it gets nothing, since an error would end the node.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        match tokio::task::block_in_place(|| self.read_piece(start..end)) {
+        match tokio::task::block_in_place(|| self.read_chunk(start..end)) {
             Err(error) if is_purged(&error) => Ok(Vec::new()),
             read => read,
         }
@@ -138,18 +138,18 @@ impl RaftLogReader<Types> for RaftLog {
         range: R,
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
         let (log, range) = (self.clone(), bounds(&range));
-        let pieces = stream::try_unfold(range.start, move |from| {
+        let chunks = stream::try_unfold(range.start, move |from| {
             let log = log.clone();
             async move {
                 if from >= range.end {
                     return Ok(None);
                 }
-                let piece = tokio::task::block_in_place(|| log.read_piece(from..range.end))?;
-                let next = piece.last().map_or(range.end, |entry| entry.log_id.index + 1);
-                Ok::<_, io::Error>(Some((stream::iter(piece.into_iter().map(Ok)), next)))
+                let chunk = tokio::task::block_in_place(|| log.read_chunk(from..range.end))?;
+                let next = chunk.last().map_or(range.end, |entry| entry.log_id.index + 1);
+                Ok::<_, io::Error>(Some((stream::iter(chunk.into_iter().map(Ok)), next)))
             }
         });
-        Box::pin(pieces.try_flatten())
+        Box::pin(chunks.try_flatten())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -170,14 +170,14 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (tell, told) = Types::oneshot();
+        let (sender, synced) = Types::oneshot();
         self.change(|contents| {
             contents.vote = Some(*vote);
-            contents.append(Vec::new(), Some(IOFlushed::signal(tell)));
+            contents.append(Vec::new(), Some(IOFlushed::signal(sender)));
         })?;
         self.0.state.vote.send_replace(Some(*vote));
         self.0.state.progress.send_replace(());
-        told.await.map_err(io::Error::other)?
+        synced.await.map_err(io::Error::other)?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -203,8 +203,12 @@ impl RaftLogStorage<Types> for RaftLog {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         self.change(|contents| {
             if last.next_index() < contents.last.next_index() {
-                contents.begin_after(last);
-                contents.queue.push(Step { previous: last, entries: Vec::new(), flushed: None });
+                contents.continue_after(last);
+                contents.queue.push(LogUpdate {
+                    previous: last,
+                    entries: Vec::new(),
+                    flushed: None,
+                });
             }
         })
     }
@@ -212,7 +216,7 @@ impl RaftLogStorage<Types> for RaftLog {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.change(|contents| {
             if contents.purge(upto) {
-                contents.queue.push(Step {
+                contents.queue.push(LogUpdate {
                     previous: contents.last,
                     entries: Vec::new(),
                     flushed: None,

@@ -21,7 +21,7 @@ impl SyncTimes {
 
     pub(super) fn end(&mut self, now: Instant) {
         self.samples.rotate_right(1);
-        self.samples[0] = self.running_since.take().map(|began| (now, now - began));
+        self.samples[0] = self.running_since.take().map(|started| (now, now - started));
     }
 
     /// The longer of the running sync's age and a typical recent sync.
@@ -29,10 +29,12 @@ impl SyncTimes {
         let recent = |sample: Option<(Instant, Duration)>| {
             sample.filter(|(ended, _)| now - *ended <= SAMPLE_AGE_MAX)
         };
-        let mut lengths =
-            self.samples.map(|sample| recent(sample).map_or(Duration::ZERO, |(_, length)| length));
-        lengths.sort_unstable();
-        lengths[SAMPLES / 2].max(self.running_since.map_or(Duration::ZERO, |began| now - began))
+        let mut durations = self
+            .samples
+            .map(|sample| recent(sample).map_or(Duration::ZERO, |(_, duration)| duration));
+        durations.sort_unstable();
+        durations[SAMPLES / 2]
+            .max(self.running_since.map_or(Duration::ZERO, |started| now - started))
     }
 }
 

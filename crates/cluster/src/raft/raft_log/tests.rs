@@ -29,7 +29,7 @@ fn open(dir: &Path) -> RaftLog {
     RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256)).expect("a log")
 }
 
-fn blanks(term: u64, range: std::ops::Range<u64>) -> Vec<Entry> {
+fn blank_entries(term: u64, range: std::ops::Range<u64>) -> Vec<Entry> {
     range.map(|index| Entry::new(log_id(term, index), EntryPayload::Blank)).collect()
 }
 
@@ -39,18 +39,18 @@ async fn terms(log: &mut RaftLog) -> Vec<(u64, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_truncated_does_not_come_back() {
+async fn truncated_entries_stay_deleted_after_restart() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
-    log.blocking_append(blanks(1, 0..10)).await.expect("written");
+    log.blocking_append(blank_entries(1, 0..10)).await.expect("written");
     log.truncate_after(Some(log_id(1, 4))).await.expect("truncated");
-    log.blocking_append(blanks(2, 5..8)).await.expect("written");
+    log.blocking_append(blank_entries(2, 5..8)).await.expect("written");
     let expected = [(1, 0), (1, 1), (1, 2), (1, 3), (1, 4), (2, 5), (2, 6), (2, 7)];
     assert_eq!(terms(&mut log).await, expected);
     drop(log);
-    let mut log = reopened(dir.path()).await;
+    let mut log = reopen(dir.path()).await;
     assert_eq!(terms(&mut log).await, expected, "after a restart");
     log.purge(log_id(1, 3)).await.expect("purged");
     assert_eq!(terms(&mut log).await, expected[4..], "after entries were purged");
@@ -58,15 +58,16 @@ async fn what_was_truncated_does_not_come_back() {
 
 /// The last record was cut off as one that nobody had been answered for, and with it a write that two of three nodes had acknowledged.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_whose_last_record_is_damaged_or_whose_mark_is_missing_is_refused() {
-    let refused = |dir: &Path| match RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256)) {
+async fn open_rejects_corrupt_last_record_or_missing_high_water_mark() {
+    let open_error = |dir: &Path| match RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256))
+    {
         Err(error) => error.to_string(),
         Ok(_) => panic!("it was opened"),
     };
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
-    log.blocking_append(blanks(1, 0..3)).await.expect("written");
-    log.blocking_append(blanks(1, 3..4)).await.expect("written");
+    log.blocking_append(blank_entries(1, 0..3)).await.expect("written");
+    log.blocking_append(blank_entries(1, 3..4)).await.expect("written");
     drop(log);
     tokio::time::sleep(Duration::from_millis(50)).await;
     let files = std::fs::read_dir(dir.path())
@@ -76,26 +77,26 @@ async fn a_log_whose_last_record_is_damaged_or_whose_mark_is_missing_is_refused(
         .filter(|file| file.extension().is_some_and(|extension| extension == "log"))
         .max()
         .expect("a log file");
-    let sound = std::fs::read(&newest).expect("readable");
-    let mut damaged = sound.clone();
-    *damaged.iter_mut().rfind(|byte| **byte != 0).expect("a record") ^= 1;
-    std::fs::write(&newest, &damaged).expect("writable");
-    assert!(refused(dir.path()).contains("ends before"));
-    std::fs::write(&newest, &sound).expect("writable");
+    let intact = std::fs::read(&newest).expect("readable");
+    let mut corrupt = intact.clone();
+    *corrupt.iter_mut().rfind(|byte| **byte != 0).expect("a record") ^= 1;
+    std::fs::write(&newest, &corrupt).expect("writable");
+    assert!(open_error(dir.path()).contains("ends before"));
+    std::fs::write(&newest, &intact).expect("writable");
     assert_eq!(terms(&mut open(dir.path())).await.len(), 4);
     tokio::time::sleep(Duration::from_millis(50)).await;
     std::fs::remove_file(dir.path().join("MARK")).expect("removable");
-    assert!(refused(dir.path()).contains("is missing"));
+    assert!(open_error(dir.path()).contains("is missing"));
 }
 
 /// The log's thread ends a moment after its last handle.
-async fn reopened(dir: &Path) -> RaftLog {
+async fn reopen(dir: &Path) -> RaftLog {
     tokio::time::sleep(Duration::from_millis(50)).await;
     open(dir)
 }
 
 /// Waits until the purged files are deleted: a thread does that, also after the log's last handle.
-fn until_one_file(dir: &Path) {
+fn wait_for_single_file(dir: &Path) {
     let is_log = |file: &std::fs::DirEntry| {
         file.path().extension().is_some_and(|extension| extension == "log")
     };
@@ -111,8 +112,8 @@ impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
         let dir = self.1.path().join(self.0.fetch_add(1, Ordering::Relaxed).to_string());
         let (mut log, config) =
             (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..EmbeddedConfig::new(&dir) });
-        let engine = RocksEngine::open_member(&config, &mut |of| {
-            let opened = open(&of.root.join("raft"));
+        let engine = RocksEngine::open_cluster_node(&config, &mut |context| {
+            let opened = open(&context.root.join("raft"));
             let feed = Arc::new(ChangeFeed::new(
                 Arc::new(opened.clone()),
                 FeedCursor::default(),
@@ -129,7 +130,7 @@ impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
 }
 
 #[test]
-fn the_suite_of_the_raft_library_passes() {
+fn openraft_storage_suite_passes() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -144,23 +145,23 @@ fn the_suite_of_the_raft_library_passes() {
 
 /// Files from before a snapshot were taken for the oldest ones that are needed, and the log grew until the disk was full.
 #[tokio::test(flavor = "multi_thread")]
-async fn files_from_before_a_snapshot_do_not_keep_later_ones() {
+async fn files_from_before_a_snapshot_do_not_block_purging() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
     // Each start begins a file.
-    open(dir.path()).blocking_append(blanks(1, 0..3)).await.expect("written");
-    let mut log = reopened(dir.path()).await;
+    open(dir.path()).blocking_append(blank_entries(1, 0..3)).await.expect("written");
+    let mut log = reopen(dir.path()).await;
     log.purge(log_id(1, 100)).await.expect("purged");
-    until_one_file(dir.path());
+    wait_for_single_file(dir.path());
     drop(log);
-    let mut log = reopened(dir.path()).await;
-    log.blocking_append(blanks(1, 101..104)).await.expect("written");
-    until_one_file(dir.path());
+    let mut log = reopen(dir.path()).await;
+    log.blocking_append(blank_entries(1, 101..104)).await.expect("written");
+    wait_for_single_file(dir.path());
     drop(log);
     for restart in 0..2 {
-        let mut log = reopened(dir.path()).await;
-        log.blocking_append(blanks(1, 104 + restart..105 + restart)).await.expect("written");
+        let mut log = reopen(dir.path()).await;
+        log.blocking_append(blank_entries(1, 104 + restart..105 + restart)).await.expect("written");
         let first_end = log.contents().files().map(|file| file.end).find(|end| *end > 101);
         assert_eq!(first_end, Some(104), "what can be purged next, after restart {restart}");
     }
@@ -168,12 +169,12 @@ async fn files_from_before_a_snapshot_do_not_keep_later_ones() {
 
 /// The thread ended without a word, and the next vote waited for it for ever.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_in_a_record_that_nothing_waits_for_fails_all_later_steps() {
+async fn unawaited_write_error_fails_all_later_updates() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
-    log.blocking_append(blanks(1, 0..3)).await.expect("written");
+    log.blocking_append(blank_entries(1, 0..3)).await.expect("written");
     let mut progress = log.progress();
     *log.disk_fault().await = Some(io::ErrorKind::Other);
     log.truncate_after(Some(log_id(1, 1))).await.expect("queued");
@@ -182,7 +183,8 @@ async fn an_error_in_a_record_that_nothing_waits_for_fails_all_later_steps() {
     let voted =
         tokio::time::timeout(Duration::from_secs(30), log.save_vote(&Vote::new(2, 1))).await;
     assert!(
-        voted.expect("an answer").is_err() && log.blocking_append(blanks(2, 2..3)).await.is_err()
+        voted.expect("an answer").is_err()
+            && log.blocking_append(blank_entries(2, 2..3)).await.is_err()
     );
     assert!(
         log.failure().is_some_and(|failure| failure.contains("can't be written")),
@@ -193,20 +195,20 @@ async fn an_error_in_a_record_that_nothing_waits_for_fails_all_later_steps() {
 
 /// Files went after an append, and that waited for room.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_log_deletes_its_purged_files() {
+async fn purged_files_are_deleted_while_disk_is_full() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
-    open(dir.path()).blocking_append(blanks(1, 0..3)).await.expect("written");
-    let mut log = reopened(dir.path()).await;
-    log.blocking_append(blanks(1, 3..6)).await.expect("written");
+    open(dir.path()).blocking_append(blank_entries(1, 0..3)).await.expect("written");
+    let mut log = reopen(dir.path()).await;
+    log.blocking_append(blank_entries(1, 3..6)).await.expect("written");
     *log.disk_fault().await = Some(io::ErrorKind::StorageFull);
-    log.contents().append(blanks(1, 6..7), None);
+    log.contents().append(blank_entries(1, 6..7), None);
     log.purge(log_id(1, 2)).await.expect("purged");
     let files = || {
         Ok(std::fs::read_dir(dir.path())?
             .flatten()
-            .filter(|file| file.path().extension().is_some_and(|of| of == "log"))
+            .filter(|file| file.path().extension().is_some_and(|extension| extension == "log"))
             .count())
     };
     kvstore_testkit::wait_until("the first file is deleted", Duration::from_secs(30), || {
@@ -214,25 +216,22 @@ async fn a_full_log_deletes_its_purged_files() {
     })
     .expect("in time");
     *log.disk_fault().await = None;
-    log.blocking_append(blanks(1, 7..8)).await.expect("written once there is room");
+    log.blocking_append(blank_entries(1, 7..8)).await.expect("written once there is room");
     drop(log);
-    assert_eq!(
-        terms(&mut reopened(dir.path()).await).await,
-        [3, 4, 5, 6, 7].map(|index| (1, index))
-    );
+    assert_eq!(terms(&mut reopen(dir.path()).await).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
 }
 
 /// It began with the first entry that there was, and messages number entries by their place.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_from_before_the_log_gives_no_later_entries() {
+async fn read_before_log_start_does_not_return_later_entries() {
     use futures_util::TryStreamExt as _;
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
-    log.blocking_append(blanks(1, 0..10)).await.expect("written");
+    log.blocking_append(blank_entries(1, 0..10)).await.expect("written");
     log.purge(log_id(1, 4)).await.expect("purged");
-    assert!(log.read_piece(4..10).is_err_and(|error| is_purged(&error)));
+    assert!(log.read_chunk(4..10).is_err_and(|error| is_purged(&error)));
     assert!(
         log.entries_stream(4..10).await.try_collect::<Vec<_>>().await.is_err(),
         "for the state machine"
@@ -244,33 +243,33 @@ async fn a_read_from_before_the_log_gives_no_later_entries() {
             .is_empty(),
         "for a sender"
     );
-    assert_eq!(log.read_piece(5..10).expect("readable").len(), 5);
+    assert_eq!(log.read_chunk(5..10).expect("readable").len(), 5);
 }
 
 /// The log was taken to begin after the truncated entries, which left a hole before it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_whose_oldest_file_begins_with_truncated_entries_has_those_that_replace_them() {
+async fn recovery_keeps_entries_that_replace_truncated_start_of_oldest_file() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
-    open(dir.path()).blocking_append(blanks(1, 0..6)).await.expect("written");
-    let mut log = reopened(dir.path()).await;
-    log.blocking_append(blanks(1, 6..7)).await.expect("written");
+    open(dir.path()).blocking_append(blank_entries(1, 0..6)).await.expect("written");
+    let mut log = reopen(dir.path()).await;
+    log.blocking_append(blank_entries(1, 6..7)).await.expect("written");
     log.truncate_after(Some(log_id(1, 2))).await.expect("truncated");
-    log.blocking_append(blanks(2, 3..8)).await.expect("written");
+    log.blocking_append(blank_entries(2, 3..8)).await.expect("written");
     log.purge(log_id(1, 2)).await.expect("purged");
-    log.blocking_append(blanks(2, 8..9)).await.expect("written");
-    until_one_file(dir.path());
+    log.blocking_append(blank_entries(2, 8..9)).await.expect("written");
+    wait_for_single_file(dir.path());
     drop(log);
     assert_eq!(
-        terms(&mut reopened(dir.path()).await).await,
+        terms(&mut reopen(dir.path()).await).await,
         [3, 4, 5, 6, 7, 8].map(|index| (2, index))
     );
 }
 
 /// The others committed, and each write stayed in the leader's memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
+async fn leader_with_stalled_sync_limits_unsynced_entries() {
     use futures_util::FutureExt as _;
 
     let dir = TempDir::new().expect("a directory");
@@ -280,7 +279,7 @@ async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
         CommitRecord { meta: vec![("large".into(), vec![0; 1 << 19])], ..CommitRecord::default() };
     let proposal = Proposal::new(record.position, record);
     let mut appended = 0;
-    while log.room_for_leader(1).now_or_never().is_some() {
+    while log.wait_for_capacity(1).now_or_never().is_some() {
         log.contents().append(
             vec![Entry::new(log_id(1, appended), EntryPayload::Normal(proposal.clone()))],
             None,
@@ -291,7 +290,7 @@ async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
     }
     drop(stalled);
     assert!(
-        tokio::time::timeout(Duration::from_secs(30), log.room_for_leader(1))
+        tokio::time::timeout(Duration::from_secs(30), log.wait_for_capacity(1))
             .await
             .expect("room, once they are written")
     );
@@ -299,7 +298,7 @@ async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
 
 /// A piece had nine records however large, and a leader held one for each follower, twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_piece_of_large_entries_is_as_small_in_the_files_as_in_memory() {
+async fn chunk_size_limit_applies_to_entries_in_files_and_in_memory() {
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
     let record =
@@ -312,7 +311,7 @@ async fn a_piece_of_large_entries_is_as_small_in_the_files_as_in_memory() {
     }
     assert!(!log.contents().is_recent(0) && log.contents().is_recent(18));
     for index in 0..20 {
-        let piece = log.read_piece(index..20).expect("readable");
-        assert_eq!(piece.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [index]);
+        let chunk = log.read_chunk(index..20).expect("readable");
+        assert_eq!(chunk.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [index]);
     }
 }

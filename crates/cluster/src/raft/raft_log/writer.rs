@@ -9,7 +9,7 @@ use std::{
 };
 
 use kvstore_embedded::{
-    ChangesKept,
+    ChangeRetention,
     replication::{AppendError, AppliedPosition, HighWaterMark, WriteAheadLog, mutant},
 };
 use kvstore_storage::RecordId;
@@ -17,34 +17,38 @@ use kvstore_types::encoding::Writer as _;
 
 use super::{
     log_state::LogState,
-    step::{FORMAT, Step},
+    update::{FORMAT, LogUpdate},
 };
 use crate::raft::codec;
 
 /// While the disk is full, an append is tried again after so long.
-const FULL_DISK_PAUSE: Duration = Duration::from_millis(250);
+const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// What is kept was decided before the entries were purged.
-const NOTHING: ChangesKept = ChangesKept { bytes: 0, age: Duration::ZERO };
+const NO_RETENTION: ChangeRetention = ChangeRetention { bytes: 0, age: Duration::ZERO };
 
 pub(super) struct LogWriter {
     state: Arc<LogState>,
     wal: WriteAheadLog,
-    mark: HighWaterMark,
+    high_water_mark: HighWaterMark,
     /// The record up to which files were deleted.
     deleted: u64,
     /// The heads of the record that is written next.
-    heads: Vec<u8>,
+    headers: Vec<u8>,
 }
 
 impl LogWriter {
-    pub(super) const fn new(state: Arc<LogState>, wal: WriteAheadLog, mark: HighWaterMark) -> Self {
-        Self { state, wal, mark, deleted: 0, heads: Vec::new() }
+    pub(super) const fn new(
+        state: Arc<LogState>,
+        wal: WriteAheadLog,
+        high_water_mark: HighWaterMark,
+    ) -> Self {
+        Self { state, wal, high_water_mark, deleted: 0, headers: Vec::new() }
     }
 
     /// Works until the log is closed, or can't be written.
     pub(super) fn run(mut self) {
-        while let Some(steps) = self.next_steps() {
-            if !steps.is_empty() && !self.write(steps) {
+        while let Some(updates) = self.next_updates() {
+            if !updates.is_empty() && !self.write(updates) {
                 return;
             }
             self.delete_files();
@@ -52,7 +56,7 @@ impl LogWriter {
     }
 
     /// Waits for something to write or to delete, and encodes the record.
-    fn next_steps(&mut self) -> Option<Vec<Step>> {
+    fn next_updates(&mut self) -> Option<Vec<LogUpdate>> {
         let mut contents = self.state.contents.lock();
         while contents.queue.is_empty() && self.deletable(contents.deletable) <= self.deleted {
             if contents.is_stopping {
@@ -60,39 +64,40 @@ impl LogWriter {
             }
             self.state.changed.wait(&mut contents);
         }
-        let (steps, heads) = (std::mem::take(&mut contents.queue), &mut self.heads);
-        heads.clear();
-        heads.push(FORMAT);
-        codec::put_vote(heads, contents.vote.as_ref());
-        codec::put_log_id(heads, contents.committed.as_ref());
+        let (updates, headers) = (std::mem::take(&mut contents.queue), &mut self.headers);
+        headers.clear();
+        headers.push(FORMAT);
+        codec::put_vote(headers, contents.vote.as_ref());
+        codec::put_log_id(headers, contents.committed.as_ref());
         drop(contents);
-        for step in &steps {
-            codec::put_log_id(heads, step.previous.as_ref());
-            heads.put_varint(step.entries.len() as u64);
-            heads.put_varint(step.entries.first().map_or(0, |entry| entry.log_id.index));
-            step.entries.iter().for_each(|entry| codec::put_entry(heads, entry));
+        for update in &updates {
+            codec::put_log_id(headers, update.previous.as_ref());
+            headers.put_varint(update.entries.len() as u64);
+            headers.put_varint(update.entries.first().map_or(0, |entry| entry.log_id.index));
+            update.entries.iter().for_each(|entry| codec::put_entry(headers, entry));
         }
-        Some(steps)
+        Some(updates)
     }
 
     /// `false` where nothing can be written any more.
-    fn write(&mut self, mut steps: Vec<Step>) -> bool {
-        let place = self.wal.end();
+    fn write(&mut self, mut updates: Vec<LogUpdate>) -> bool {
+        let start = self.wal.end();
         if mutant::is("acknowledges-before-sync") {
-            steps
+            updates
                 .iter_mut()
-                .filter_map(|step| step.flushed.take())
+                .filter_map(|update| update.flushed.take())
                 .for_each(|flushed| flushed.io_completed(Ok(())));
             std::thread::park_timeout(Duration::from_millis(20));
         }
-        let appended = self.append(&steps);
+        let appended = self.append(&updates);
         match &appended {
             Ok(id) => {
-                self.mark.note(AppliedPosition { record: id.number, ..AppliedPosition::default() });
+                self.high_water_mark
+                    .advance(AppliedPosition { record: id.number, ..AppliedPosition::default() });
                 let mut contents = self.state.contents.lock();
-                contents.written(&steps, place, id.number);
+                contents.written(&updates, start, id.number);
                 contents.open_bytes = self.wal.end().offset;
-                if self.wal.end().segment != place.segment {
+                if self.wal.end().segment != start.segment {
                     contents.closed = self.wal.closed_segments();
                 }
             }
@@ -101,27 +106,27 @@ impl LogWriter {
                 // No step may wait for a thread that has ended: those that are queued fail with these, and later ones at once.
                 let mut contents = self.state.contents.lock();
                 contents.failure = Some(format!("the cluster's log can't be written: {error}"));
-                steps.append(&mut contents.queue);
+                updates.append(&mut contents.queue);
             }
         }
         self.state.progress.send_replace(());
         let outcome =
             || appended.as_ref().map(drop).map_err(|error| io::Error::other(error.to_string()));
-        steps
+        updates
             .into_iter()
-            .filter_map(|step| step.flushed)
+            .filter_map(|update| update.flushed)
             .for_each(|flushed| flushed.io_completed(outcome()));
         appended.is_ok()
     }
 
-    fn append(&mut self, steps: &[Step]) -> Result<RecordId, AppendError> {
+    fn append(&mut self, updates: &[LogUpdate]) -> Result<RecordId, AppendError> {
         loop {
             self.state.contents.lock().syncs.begin(Instant::now());
-            let appended = self.append_once(steps);
+            let appended = self.append_once(updates);
             self.state.contents.lock().syncs.end(Instant::now());
             match appended {
                 // An error would end this node's part in the cluster for good; and deletes need the log too.
-                Err(AppendError::NoRoom(error)) if self.waits_for_room(&error) => {
+                Err(AppendError::NoSpace(error)) if self.wait_for_space(&error) => {
                     self.delete_files()
                 }
                 appended => return appended,
@@ -129,30 +134,30 @@ impl LogWriter {
         }
     }
 
-    fn append_once(&mut self, steps: &[Step]) -> Result<RecordId, AppendError> {
+    fn append_once(&mut self, updates: &[LogUpdate]) -> Result<RecordId, AppendError> {
         #[cfg(test)]
         match *self.state.disk_fault.blocking_lock() {
             Some(full @ io::ErrorKind::StorageFull) => {
-                return Err(AppendError::NoRoom(full.into()));
+                return Err(AppendError::NoSpace(full.into()));
             }
             Some(other) => return Err(AppendError::Failed(other.into())),
             None => {}
         }
         self.wal.append(
-            &self.heads,
-            steps.iter().flat_map(|step| step.entries.iter().flat_map(codec::values)),
+            &self.headers,
+            updates.iter().flat_map(|update| update.entries.iter().flat_map(codec::values)),
         )
     }
 
     /// `false` once the log is closed.
-    fn waits_for_room(&self, error: &io::Error) -> bool {
+    fn wait_for_space(&self, error: &io::Error) -> bool {
         let mut contents = self.state.contents.lock();
         if !contents.is_stopping && !std::mem::replace(&mut contents.is_full, true) {
             tracing::error!(%error, "the disk has no room for the cluster's log: this node takes nothing until there is some");
             self.state.progress.send_replace(());
         }
         if !contents.is_stopping {
-            self.state.changed.wait_for(&mut contents, FULL_DISK_PAUSE);
+            self.state.changed.wait_for(&mut contents, FULL_DISK_RETRY_DELAY);
         }
         !contents.is_stopping
     }
@@ -166,7 +171,7 @@ impl LogWriter {
         let deletable = self.deletable(self.state.contents.lock().deletable);
         if deletable > self.deleted {
             self.deleted = deletable;
-            self.wal.purge(deletable, &NOTHING, 0);
+            self.wal.purge(deletable, &NO_RETENTION, 0);
             self.state.contents.lock().closed = self.wal.closed_segments();
         }
     }

@@ -9,14 +9,14 @@ fn encoded(error: &StoreError) -> Vec<u8> {
 }
 
 fn decoded(bytes: &[u8]) -> StoreError {
-    take_error(&mut Body::new(&Bytes::copy_from_slice(bytes))).unwrap()
+    take_error(&mut BodyReader::new(&Bytes::copy_from_slice(bytes))).unwrap()
 }
 
 #[test]
-fn a_follower_passes_each_reason_on() {
+fn every_rejection_reason_round_trips() {
     for &reason in Reason::ALL {
         for error in [reason.into(), reason.caused_by("why")] {
-            assert_eq!(decoded(&encoded(&error)).refused_for(), Some(reason));
+            assert_eq!(decoded(&encoded(&error)).rejection_reason(), Some(reason));
         }
         let unknown = reason.outcome_unknown("why");
         assert_eq!(decoded(&encoded(&unknown)).to_string(), unknown.to_string());
@@ -24,18 +24,18 @@ fn a_follower_passes_each_reason_on() {
 }
 
 #[test]
-fn nodes_that_know_other_reasons_keep_the_outcome() {
-    for (error, old_form, reason) in [
+fn unknown_reason_code_preserves_write_outcome() {
+    for (error, old_encoding, reason) in [
         (Reason::NoMajority.outcome_unknown("x"), &b"\x00\x00\x01x"[..], None),
         (Reason::WriteStalled.into(), b"\x01\x00\x00", Some(Reason::Unspecified)),
         (Reason::NoMajority.into(), b"\x02\x00\x00", Some(Reason::Unspecified)),
         (Reason::DiskFull.caused_by("x"), b"\x06\x00\x01x", Some(Reason::DiskFull)),
         (Reason::DataDamaged.into(), b"\x07\x00\x00", Some(Reason::DataDamaged)),
     ] {
-        assert!(encoded(&error).starts_with(old_form), "{error}");
-        let other = decoded(&[old_form, b"\x05newer"].concat());
+        assert!(encoded(&error).starts_with(old_encoding), "{error}");
+        let other = decoded(&[old_encoding, b"\x05newer"].concat());
         assert_eq!(
-            (other.refused_for(), other.is_not_applied()),
+            (other.rejection_reason(), other.is_not_applied()),
             (reason, error.is_not_applied()),
             "{error}"
         );

@@ -5,12 +5,12 @@ use kvstore_types::{Condition, IdempotencyKey, Item, KeyRange, Mutation, Revisio
 use super::*;
 use crate::memory::MemoryEngine;
 
-pub(super) const BEGIN: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
+pub(super) const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 
 /// Numbers that are the same in each run.
-pub(super) struct Numbers(pub(super) u64);
+pub(super) struct TestRng(pub(super) u64);
 
-impl Numbers {
+impl TestRng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -37,10 +37,10 @@ impl Numbers {
                 2 => Some(Condition::Revision(Revision(last.0.saturating_sub(self.below(3))))),
                 _ => None,
             };
-            items.push(Item { key: key_of(key), mutation, condition });
+            items.push(Item { key: test_key(key), mutation, condition });
         }
         if items.is_empty() {
-            items.push(Item { key: key_of(0), mutation: Mutation::Delete, condition: None });
+            items.push(Item { key: test_key(0), mutation: Mutation::Delete, condition: None });
         }
         let request = (self.below(4) == 0)
             .then(|| IdempotencyKey::new(&format!("request-{}", self.below(12))).expect("a key"));
@@ -48,7 +48,7 @@ impl Numbers {
     }
 }
 
-pub(super) fn key_of(number: u64) -> Key {
+pub(super) fn test_key(number: u64) -> Key {
     Key::new(&format!("key-{number}")).expect("a key")
 }
 
@@ -58,39 +58,39 @@ pub(super) fn open(dir: &Path) -> RocksEngine {
 
 fn contents(engine: &dyn Engine) -> Page {
     engine
-        .read_range(&RangeQuery::of(KeyRange::all()), BEGIN, ReadTier::Disk)
+        .read_range(&RangeQuery::of(KeyRange::all()), START, ReadTier::Disk)
         .expect("a page")
         .value
 }
 
 /// What a request says of the headers that it loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Said {
-    AsOfThen,
+enum HeaderClaim {
+    AsOfPrefetch,
     /// That they are as of the moment at which the group is applied, which is wrong.
-    AsOfNow,
+    AsOfApply,
 }
 
 /// Applies groups to an engine and to the specification. The first step whose outcomes differ is the error.
-fn compare(engine: &RocksEngine, specification: &MemoryEngine, said: Said) -> Result<(), String> {
-    let (mut numbers, mut now) = (Numbers(7), BEGIN);
+fn compare(engine: &RocksEngine, model: &MemoryEngine, claim: HeaderClaim) -> Result<(), String> {
+    let (mut rng, mut now) = (TestRng(7), START);
     let mut waiting = Vec::new();
     for step in 0..1_000 {
-        now = Timestamp::from_micros(now.as_micros() + numbers.below(400_000) as i64);
-        let last = specification.position().revision;
+        now = Timestamp::from_micros(now.as_micros() + rng.below(400_000) as i64);
+        let last = model.position().revision;
         let load = |batch: Arc<WriteBatch>| {
             let headers = Some(engine.prefetch(&batch, ReadTier::Disk).expect("headers"));
             Proposal { batch, headers }
         };
-        let next: Vec<_> = (0..=numbers.below(3)).map(|_| load(numbers.batch(last))).collect();
+        let next: Vec<_> = (0..=rng.below(3)).map(|_| load(rng.batch(last))).collect();
         let mut group = std::mem::replace(&mut waiting, next);
-        if said == Said::AsOfNow {
+        if claim == HeaderClaim::AsOfApply {
             group
                 .iter_mut()
                 .filter_map(|proposal| proposal.headers.as_mut())
                 .for_each(|headers| headers.as_of = last);
         }
-        let expected = specification.apply(&group, now).expect("the specification writes");
+        let expected = model.apply(&group, now).expect("the specification writes");
         let found = engine.apply(&group, now).expect("the engine writes");
         for (found, expected) in found.into_iter().zip(expected) {
             let (found, expected) = (found.expect("an outcome"), expected.expect("an outcome"));
@@ -103,18 +103,18 @@ fn compare(engine: &RocksEngine, specification: &MemoryEngine, said: Said) -> Re
 }
 
 #[test]
-fn groups_with_headers_from_before_the_last_group_come_to_the_same_as_without() {
+fn stale_prefetched_headers_do_not_change_outcomes() {
     let dir = tempfile::TempDir::new().expect("a directory");
-    let (engine, specification) = (open(dir.path()), MemoryEngine::default());
-    assert_eq!(compare(&engine, &specification, Said::AsOfThen), Ok(()));
-    assert_eq!(engine.position(), specification.position());
-    assert_eq!(contents(&engine), contents(&specification));
+    let (engine, model) = (open(dir.path()), MemoryEngine::default());
+    assert_eq!(compare(&engine, &model, HeaderClaim::AsOfPrefetch), Ok(()));
+    assert_eq!(engine.position(), model.position());
+    assert_eq!(contents(&engine), contents(&model));
     drop(engine);
-    assert_eq!(contents(&open(dir.path())), contents(&specification), "after a start");
+    assert_eq!(contents(&open(dir.path())), contents(&model), "after a start");
 }
 
 #[test]
-fn old_headers_that_are_taken_for_new_ones_are_caught() {
+fn comparison_detects_stale_headers_treated_as_current() {
     let dir = tempfile::TempDir::new().expect("a directory");
-    assert!(compare(&open(dir.path()), &MemoryEngine::default(), Said::AsOfNow).is_err());
+    assert!(compare(&open(dir.path()), &MemoryEngine::default(), HeaderClaim::AsOfApply).is_err());
 }

@@ -1,4 +1,5 @@
-//! `Applied`: a record of the log as listeners read it. One that is kept in memory has an index by key, which all listeners share.
+//! `AppliedRecord`: a record of the log as listeners read it. One that is kept in memory has an
+//! index by key, which all listeners share.
 
 use std::sync::OnceLock;
 
@@ -6,17 +7,17 @@ use bytes::Bytes;
 use kvstore_types::{FeedCursor, Value};
 
 use crate::log::{
-    commit_record::{After, CommitRecord, KeyChange},
+    commit_record::{CommitRecord, KeyChange, NewState},
     wal::{LogOffset, RecordId},
 };
 
 /// Going through so many changes takes no longer than a search.
-const SEARCHED_CHANGES_MIN: usize = 16;
+const INDEXED_CHANGES_MIN: usize = 16;
 /// A change without its value, about.
 const CHANGE_BYTES: usize = 256;
 
 /// A record that is applied.
-pub(super) struct Applied {
+pub(super) struct AppliedRecord {
     pub(super) id: RecordId,
     pub(super) predecessor_run: u64,
     pub(super) keys: Vec<KeyChange>,
@@ -28,7 +29,7 @@ pub(super) struct Applied {
     by_key: Option<OnceLock<Box<[u32]>>>,
 }
 
-impl Applied {
+impl AppliedRecord {
     /// A record that one listener reads.
     pub(super) const fn new(
         id: RecordId,
@@ -41,30 +42,30 @@ impl Applied {
 
     /// The place after it, in the history of this store.
     pub(super) const fn end(&self, store: u32) -> FeedCursor {
-        place_after(store, self.id, self.next)
+        cursor_after(store, self.id, self.next)
     }
 
     /// A copy for all listeners, as large as this allows: with all values, without, or none at all.
-    pub(super) fn copy(
+    pub(super) fn shared_copy(
         id: RecordId,
         predecessor_run: u64,
         changes: &CommitRecord,
         next: LogOffset,
         bytes_max: u64,
     ) -> Option<Self> {
-        let heads: usize = CHANGE_BYTES
+        let header_bytes: usize = CHANGE_BYTES
             + changes
                 .keys
                 .iter()
                 .map(|change| CHANGE_BYTES + change.key.as_bytes().len())
                 .sum::<usize>();
         let values: usize = changes.values().map(Bytes::len).sum();
-        let has_values = (heads + values) as u64 <= bytes_max;
-        if heads as u64 > bytes_max {
+        let has_values = (header_bytes + values) as u64 <= bytes_max;
+        if header_bytes as u64 > bytes_max {
             return None;
         }
         // A value may be a slice of a large request body, which it would keep alive.
-        let copy = |value: &Value| {
+        let shared_copy = |value: &Value| {
             Value::from_stored(
                 if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() },
                 value.media_type.clone(),
@@ -74,7 +75,7 @@ impl Applied {
             key: key.clone(),
             before: *before,
             after: match after {
-                After::Put(header, value) => After::Put(*header, copy(value)),
+                NewState::Put(header, value) => NewState::Put(*header, shared_copy(value)),
                 other => other.clone(),
             },
         });
@@ -87,48 +88,52 @@ impl Applied {
 
     /// What it takes in memory, about.
     pub(super) fn bytes(&self) -> u64 {
-        let value =
-            |after: &After| if let After::Put(_, value) = after { value.bytes.len() } else { 0 };
+        let value = |after: &NewState| {
+            if let NewState::Put(_, value) = after { value.bytes.len() } else { 0 }
+        };
         let change =
             |change: &KeyChange| CHANGE_BYTES + change.key.as_bytes().len() + value(&change.after);
         (CHANGE_BYTES + self.keys.iter().map(change).sum::<usize>()) as u64
     }
 
     /// The places of the changes from one on whose keys begin so, in the order of commits.
-    pub(super) fn places(&self, prefix: &str, from: usize) -> Vec<usize> {
-        let is_for = |place: &usize| {
-            self.keys.get(*place).is_some_and(|change| change.key.as_str().starts_with(prefix))
+    pub(super) fn matching_indexes(&self, prefix: &str, from: usize) -> Vec<usize> {
+        let is_match = |position: &usize| {
+            self.keys.get(*position).is_some_and(|change| change.key.as_str().starts_with(prefix))
         };
         let index = self
             .by_key
             .as_ref()
-            .filter(|_| !prefix.is_empty() && self.keys.len() >= SEARCHED_CHANGES_MIN);
-        let Some(index) = index else { return (from..self.keys.len()).filter(is_for).collect() };
+            .filter(|_| !prefix.is_empty() && self.keys.len() >= INDEXED_CHANGES_MIN);
+        let Some(index) = index else { return (from..self.keys.len()).filter(is_match).collect() };
         let index = index.get_or_init(|| self.sorted());
-        let key =
-            |place: &u32| self.keys.get(*place as usize).map_or("", |change| change.key.as_str());
-        let first = index.partition_point(|place| key(place) < prefix);
-        let found = index.iter().skip(first).map(|place| *place as usize).take_while(is_for);
-        let mut found: Vec<_> = found.filter(|place| *place >= from).collect();
+        let key = |position: &u32| {
+            self.keys.get(*position as usize).map_or("", |change| change.key.as_str())
+        };
+        let first = index.partition_point(|position| key(position) < prefix);
+        let found =
+            index.iter().skip(first).map(|position| *position as usize).take_while(is_match);
+        let mut found: Vec<_> = found.filter(|position| *position >= from).collect();
         found.sort_unstable();
         found
     }
 
     fn sorted(&self) -> Box<[u32]> {
         // A record has far fewer changes: each takes more than a byte of a group.
-        let mut places: Vec<u32> = (0..).take(self.keys.len()).collect();
-        places
-            .sort_unstable_by_key(|place| self.keys.get(*place as usize).map(|change| &change.key));
-        places.into()
+        let mut indexes: Vec<u32> = (0..).take(self.keys.len()).collect();
+        indexes.sort_unstable_by_key(|position| {
+            self.keys.get(*position as usize).map(|change| &change.key)
+        });
+        indexes.into()
     }
 }
 
 /// The place after a record of the log.
-pub(super) const fn place_after(store: u32, id: RecordId, next: LogOffset) -> FeedCursor {
+pub(super) const fn cursor_after(store: u32, id: RecordId, next: LogOffset) -> FeedCursor {
     FeedCursor {
         store,
         record: id.number,
-        run: id.run,
+        run: id.incarnation,
         changes: 0,
         place: (next.segment, next.offset),
     }

@@ -4,7 +4,7 @@ use std::io;
 
 use kvstore_types::FeedCursor;
 
-use crate::log::wal::{LogOffset, LogReader, Record, Records};
+use crate::log::wal::{LogOffset, LogReader, Record, RecordReader};
 
 /// A log that can be read at any place, beside whoever appends to it.
 pub trait History: Send + Sync {
@@ -44,7 +44,7 @@ impl History for LogReader {
     }
 }
 
-impl HistoryReader for Records<'_> {
+impl HistoryReader for RecordReader<'_> {
     fn record_after(
         &mut self,
         from: &FeedCursor,

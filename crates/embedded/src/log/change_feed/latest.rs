@@ -8,18 +8,18 @@ use std::{
 
 use kvstore_storage::{Budget, Reservation};
 
-use super::applied::Applied;
+use super::applied::AppliedRecord;
 
 /// What they take of the feed's budget at most: this, or a quarter.
 const BYTES_MAX: u64 = 16 << 20;
 /// They are kept on for so long: a client that polls is away between its requests.
-const WANTED_FOR: Duration = Duration::from_secs(10);
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 pub(super) struct LatestRecords {
-    records: VecDeque<(Arc<Applied>, u64)>,
+    records: VecDeque<(Arc<AppliedRecord>, u64)>,
     bytes: u64,
     bytes_max: u64,
-    share: Reservation,
+    reservation: Reservation,
     wanted_until: Option<Instant>,
 }
 
@@ -30,7 +30,7 @@ impl LatestRecords {
             records: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            share: budget.nothing(),
+            reservation: budget.empty_reservation(),
             wanted_until: None,
         }
     }
@@ -41,21 +41,21 @@ impl LatestRecords {
     }
 
     /// Whether somebody reads them. `soon` asks whether that must be said again.
-    pub(super) fn are_wanted(&self, soon: bool) -> bool {
-        let margin = if soon { WANTED_FOR / 2 } else { Duration::ZERO };
+    pub(super) fn are_wanted(&self, with_margin: bool) -> bool {
+        let margin = if with_margin { KEEP_ALIVE / 2 } else { Duration::ZERO };
         self.wanted_until.is_some_and(|until| Instant::now() + margin < until)
     }
 
-    pub(super) fn want(&mut self) {
-        self.wanted_until = Some(Instant::now() + WANTED_FOR);
+    pub(super) fn renew(&mut self) {
+        self.wanted_until = Some(Instant::now() + KEEP_ALIVE);
     }
 
     /// Keeps a record, and lets go of the oldest for it.
-    pub(super) fn push(&mut self, record: Applied) {
+    pub(super) fn push(&mut self, record: AppliedRecord) {
         let bytes = record.bytes();
         self.bytes += bytes;
         self.records.push_back((Arc::new(record), bytes));
-        while self.bytes > self.bytes_max || !self.share.set(self.bytes) {
+        while self.bytes > self.bytes_max || !self.reservation.resize(self.bytes) {
             let Some((_, freed)) = self.records.pop_front() else { return };
             self.bytes -= freed;
         }
@@ -64,12 +64,12 @@ impl LatestRecords {
     pub(super) fn clear(&mut self) {
         (self.records, self.bytes) = (VecDeque::new(), 0);
         // Less is always there.
-        let _ = self.share.set(0);
+        let _ = self.reservation.resize(0);
     }
 
-    pub(super) fn get(&self, number: u64) -> Option<Arc<Applied>> {
-        let place =
+    pub(super) fn get(&self, number: u64) -> Option<Arc<AppliedRecord>> {
+        let index =
             self.records.binary_search_by_key(&number, |(record, _)| record.id.number).ok()?;
-        self.records.get(place).map(|(record, _)| Arc::clone(record))
+        self.records.get(index).map(|(record, _)| Arc::clone(record))
     }
 }

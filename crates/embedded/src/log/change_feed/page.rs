@@ -1,4 +1,5 @@
-//! `Page`: a page of changes while it is read, from memory or from the log's files, with its share of the budget.
+//! `FeedPageBuilder`: a page of changes while it is read, from memory or from the log's files, with
+//! its share of the budget.
 
 use std::sync::Arc;
 
@@ -9,18 +10,18 @@ use kvstore_types::{
 };
 
 use super::{
-    applied::Applied,
+    applied::AppliedRecord,
     history::{History, HistoryReader},
 };
 use crate::{
     engine::ReadTier,
     log::{
-        commit_record::{After, CommitRecord, KeyChange, add_values},
+        commit_record::{CommitRecord, KeyChange, NewState, add_values},
         wal::{Record, RecordId},
     },
 };
 
-pub(super) struct Page<'a> {
+pub(super) struct FeedPageBuilder<'a> {
     history: &'a dyn History,
     /// Once something is read from there.
     records: Option<Box<dyn HistoryReader + 'a>>,
@@ -28,10 +29,10 @@ pub(super) struct Page<'a> {
     query: &'a FeedQuery,
     tier: ReadTier,
     pub(super) events: Vec<ChangeEvent>,
-    pub(super) share: Reservation,
+    pub(super) reservation: Reservation,
 }
 
-impl<'a> Page<'a> {
+impl<'a> FeedPageBuilder<'a> {
     pub(super) fn new(
         history: &'a dyn History,
         budget: &Budget,
@@ -45,83 +46,89 @@ impl<'a> Page<'a> {
             query,
             tier,
             events: Vec::new(),
-            share: budget.nothing(),
+            reservation: budget.empty_reservation(),
         }
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.events.len() >= self.query.limit
-            || self.share.bytes() >= (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8)
+            || self.reservation.bytes() >= (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8)
     }
 
     /// Takes what there is for the listener in the record after a place, which is read from the log's files unless it is in memory. Gives
     /// the place after it, or in it where the page is full.
-    pub(super) fn take_record(
+    pub(super) fn add_record(
         &mut self,
         from: &FeedCursor,
-        in_memory: Option<Arc<Applied>>,
+        in_memory: Option<Arc<AppliedRecord>>,
     ) -> Result<FeedCursor, EngineError> {
-        let (record, places) = match in_memory {
+        let (record, indexes) = match in_memory {
             Some(record) if !is_next(from, record.id, record.predecessor_run) => {
                 return Err(EngineError::Purged);
             }
             Some(record) => {
-                let places = record.places(&self.query.prefix, read_before(from));
+                let indexes =
+                    record.matching_indexes(&self.query.prefix, changes_already_read(from));
                 if !record.has_values
-                    && places.iter().any(|place| {
-                        record.keys.get(*place).is_some_and(|change| self.needs_value(change))
+                    && indexes.iter().any(|index| {
+                        record.keys.get(*index).is_some_and(|change| self.needs_value(change))
                     })
                 {
                     self.read(from)?
                 } else {
-                    let changes = places.iter().filter_map(|place| record.keys.get(*place));
+                    let changes = indexes.iter().filter_map(|index| record.keys.get(*index));
                     let values = changes
                         .clone()
                         .filter(|change| self.needs_value(change))
                         .map(value_len)
                         .sum();
-                    hold(&mut self.share, self.budget_bytes, changes, values)?;
-                    (record, places)
+                    reserve_memory(&mut self.reservation, self.budget_bytes, changes, values)?;
+                    (record, indexes)
                 }
             }
             None => self.read(from)?,
         };
-        Ok(match self.take(&record.keys, &places) {
+        Ok(match self.add_changes(&record.keys, &indexes) {
             Some(stopped_at) => {
-                FeedCursor { run: record.id.run, changes: stopped_at as u64, ..*from }
+                FeedCursor { run: record.id.incarnation, changes: stopped_at as u64, ..*from }
             }
             None => record.end(from.store),
         })
     }
 
     /// The record after a place from the log's files, and what is in it for the listener.
-    fn read(&mut self, from: &FeedCursor) -> Result<(Arc<Applied>, Vec<usize>), EngineError> {
+    fn read(&mut self, from: &FeedCursor) -> Result<(Arc<AppliedRecord>, Vec<usize>), EngineError> {
         if self.tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
-        let (mut changes, mut places, mut looked) = (Vec::new(), Vec::new(), Ok(()));
-        let (query, share, limit) = (self.query, &mut self.share, self.budget_bytes);
+        let (mut changes, mut indexes, mut scan_result) = (Vec::new(), Vec::new(), Ok(()));
+        let (query, reservation, limit) = (self.query, &mut self.reservation, self.budget_bytes);
         // Values are read once there is room for them.
         let mut wants_values = |record: &Record| {
             if !is_next(from, record.id, record.predecessor_run) {
                 return false;
             }
-            let mut look = || -> Result<bool, EngineError> {
-                changes = CommitRecord::decode_heads(&record.heads)?.keys;
-                let is_for = |change: &KeyChange| change.key.as_str().starts_with(&*query.prefix);
+            let mut find_matches = || -> Result<bool, EngineError> {
+                changes = CommitRecord::decode_headers(&record.entry_headers)?.keys;
+                let is_match = |change: &KeyChange| change.key.as_str().starts_with(&*query.prefix);
                 let found = changes
                     .iter()
                     .enumerate()
-                    .skip(read_before(from))
-                    .filter(|(_, change)| is_for(change));
-                places.extend(found.map(|(place, _)| place));
-                let found = places.iter().filter_map(|place| changes.get(*place));
+                    .skip(changes_already_read(from))
+                    .filter(|(_, change)| is_match(change));
+                indexes.extend(found.map(|(index, _)| index));
+                let found = indexes.iter().filter_map(|index| changes.get(*index));
                 let wants_values = found.clone().any(|change| needs_value(query, change));
-                hold(share, limit, found, if wants_values { record.values_len } else { 0 })?;
+                reserve_memory(
+                    reservation,
+                    limit,
+                    found,
+                    if wants_values { record.values_len } else { 0 },
+                )?;
                 Ok(wants_values)
             };
-            look().unwrap_or_else(|error| {
-                looked = Err(error);
+            find_matches().unwrap_or_else(|error| {
+                scan_result = Err(error);
                 false
             })
         };
@@ -129,14 +136,17 @@ impl<'a> Page<'a> {
             .records
             .get_or_insert_with(|| self.history.records())
             .record_after(from, &mut wants_values)?;
-        looked?;
+        scan_result?;
         let (record, next) = read
             .filter(|(record, _)| is_next(from, record.id, record.predecessor_run))
             .ok_or(EngineError::Purged)?;
         if !record.values.is_empty() {
             add_values(&mut changes, record.values)?;
         }
-        Ok((Arc::new(Applied::new(record.id, record.predecessor_run, changes, next)), places))
+        Ok((
+            Arc::new(AppliedRecord::new(record.id, record.predecessor_run, changes, next)),
+            indexes,
+        ))
     }
 
     fn needs_value(&self, change: &KeyChange) -> bool {
@@ -144,40 +154,40 @@ impl<'a> Page<'a> {
     }
 
     /// Adds what became of the keys at these places. Where the page is full, says with which change the next batch begins.
-    fn take(&mut self, changes: &[KeyChange], places: &[usize]) -> Option<usize> {
-        let mut places = places.iter().copied().peekable();
-        while let Some(place) = places.next() {
-            let change = changes.get(place)?;
+    fn add_changes(&mut self, changes: &[KeyChange], indexes: &[usize]) -> Option<usize> {
+        let mut indexes = indexes.iter().copied().peekable();
+        while let Some(index) = indexes.next() {
+            let change = changes.get(index)?;
             self.add(change);
             let batch = batch(change);
             let is_in_batch = |other: &KeyChange| batch.is_some() && self::batch(other) == batch;
-            let goes_on =
-                places.peek().and_then(|next| changes.get(*next)).is_some_and(is_in_batch);
-            if self.events.len() >= self.query.limit && !goes_on {
+            let batch_continues =
+                indexes.peek().and_then(|next| changes.get(*next)).is_some_and(is_in_batch);
+            if self.events.len() >= self.query.limit && !batch_continues {
                 let rest =
-                    changes.iter().skip(place + 1).take_while(|change| is_in_batch(change)).count();
-                return Some(place + 1 + rest).filter(|next| *next < changes.len());
+                    changes.iter().skip(index + 1).take_while(|change| is_in_batch(change)).count();
+                return Some(index + 1 + rest).filter(|next| *next < changes.len());
             }
         }
         None
     }
 
     fn add(&mut self, KeyChange { key, before, after }: &KeyChange) {
-        if let (Some(before), After::Put(Header { version: 1, .. }, _)) = (before, after) {
+        if let (Some(before), NewState::Put(Header { version: 1, .. }, _)) = (before, after) {
             // The key was written anew before its expired entry was removed.
             self.events.push(ChangeEvent::Expired { key: key.clone(), revision: before.revision });
         }
         self.events.push(match after {
-            After::Put(header, value) => ChangeEvent::Put(Entry {
+            NewState::Put(header, value) => ChangeEvent::Put(Entry {
                 key: key.clone(),
                 header: *header,
                 media_type: value.media_type.clone(),
                 value: (self.query.projection == Projection::Full).then(|| value.bytes.clone()),
             }),
-            After::Deleted(revision) => {
+            NewState::Deleted(revision) => {
                 ChangeEvent::Deleted { key: key.clone(), revision: *revision }
             }
-            After::Expired => ChangeEvent::Expired {
+            NewState::Expired => ChangeEvent::Expired {
                 key: key.clone(),
                 revision: before.map(|before| before.revision).unwrap_or_default(),
             },
@@ -188,20 +198,20 @@ impl<'a> Page<'a> {
 /// The revision of the batch that a change is of. An expiry is one by itself.
 const fn batch(change: &KeyChange) -> Option<Revision> {
     match &change.after {
-        After::Put(header, _) => Some(header.revision),
-        After::Deleted(revision) => Some(*revision),
-        After::Expired => None,
+        NewState::Put(header, _) => Some(header.revision),
+        NewState::Deleted(revision) => Some(*revision),
+        NewState::Expired => None,
     }
 }
 
 /// Whether a record follows a place. One within a record names its run, any other that of the record before.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_run: u64) -> bool {
     id.number == from.record + 1
-        && from.run == if from.changes > 0 { id.run } else { predecessor_run }
+        && from.run == if from.changes > 0 { id.incarnation } else { predecessor_run }
 }
 
 /// How many changes of the record after a place were read before.
-fn read_before(from: &FeedCursor) -> usize {
+fn changes_already_read(from: &FeedCursor) -> usize {
     usize::try_from(from.changes).unwrap_or(usize::MAX)
 }
 
@@ -210,13 +220,13 @@ fn needs_value(query: &FeedQuery, change: &KeyChange) -> bool {
 }
 
 const fn value_len(change: &KeyChange) -> u64 {
-    if let After::Put(header, _) = &change.after { header.value_len } else { 0 }
+    if let NewState::Put(header, _) = &change.after { header.value_len } else { 0 }
 }
 
 /// Takes what changes hold in memory out of the budget. However large a record is, a budget that is never quite free must not keep it from
 /// being read.
-fn hold<'c>(
-    share: &mut Reservation,
+fn reserve_memory<'c>(
+    reservation: &mut Reservation,
     limit: u64,
     changes: impl Iterator<Item = &'c KeyChange>,
     values: u64,
@@ -225,9 +235,9 @@ fn hold<'c>(
         + changes
             .map(|change| (change.key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64)
             .sum::<u64>();
-    let most = limit / 4 * 3;
-    share
-        .grow(bytes.min(most.saturating_sub(share.bytes())))
+    let max_bytes = limit / 4 * 3;
+    reservation
+        .grow(bytes.min(max_bytes.saturating_sub(reservation.bytes())))
         .then_some(())
-        .ok_or(EngineError::NoRoom)
+        .ok_or(EngineError::OutOfMemory)
 }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::log::{
-    commit_record::{After, KeyChange},
+    commit_record::{KeyChange, NewState},
     wal::Recovery,
 };
 
@@ -15,7 +15,7 @@ const STORE: &str = "0123456789abcdef0123456789abcdef";
 const MIB: u64 = 1 << 20;
 
 /// A log, and the feed of it.
-struct Followed {
+struct FeedHarness {
     dir: TempDir,
     log: WriteAheadLog,
     feed: ChangeFeed,
@@ -34,9 +34,9 @@ fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
         value_len: value.len() as u64,
     };
     let after = match number {
-        _ if number % 11 == 5 => After::Expired,
-        _ if number % 7 == 5 => After::Deleted(revision),
-        _ => After::Put(header, value.into()),
+        _ if number % 11 == 5 => NewState::Expired,
+        _ if number % 7 == 5 => NewState::Deleted(revision),
+        _ => NewState::Put(header, value.into()),
     };
     // Not in the order of the keys.
     KeyChange {
@@ -46,17 +46,17 @@ fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
     }
 }
 
-impl Followed {
+impl FeedHarness {
     fn new(budget: Budget) -> Self {
         let dir = TempDir::new().expect("a directory");
         let found = Recovery::read(dir.path(), STORE, RecordId::default()).expect("readable");
-        let log = WriteAheadLog::begin(dir.path(), STORE, &found).expect("a log");
-        Self { feed: ChangeFeed::of_wal(STORE, dir.path(), &log, budget), dir, log }
+        let log = WriteAheadLog::open(dir.path(), STORE, &found).expect("a log");
+        Self { feed: ChangeFeed::from_wal(STORE, dir.path(), &log, budget), dir, log }
     }
 
     fn commit(&mut self, keys: Vec<KeyChange>) {
         let (changes, mut heads) = (CommitRecord { keys, ..CommitRecord::default() }, Vec::new());
-        changes.encode_heads(&mut heads);
+        changes.encode_headers(&mut heads);
         let id = self.log.append(&heads, changes.values()).expect("appended");
         self.feed.publish(id, &changes, self.log.end());
     }
@@ -68,7 +68,7 @@ impl Followed {
 
     /// The feed as after a restart: it has nothing in memory.
     fn restarted(&self) -> ChangeFeed {
-        ChangeFeed::of_wal(STORE, self.dir.path(), &self.log, Budget::default())
+        ChangeFeed::from_wal(STORE, self.dir.path(), &self.log, Budget::default())
     }
 }
 
@@ -78,77 +78,82 @@ fn after(after: FeedCursor, prefix: &str) -> FeedQuery {
 
 fn read(feed: &ChangeFeed, query: &FeedQuery, tier: ReadTier) -> Result<FeedPage, EngineError> {
     // A turn that ends by the clock would make pages of any length.
-    feed.read_until(query, &Found::default(), tier, Instant::now() + Duration::from_secs(3_600))
-        .map(|page| page.value)
+    feed.read_until(
+        query,
+        &MatchingRecords::default(),
+        tier,
+        Instant::now() + Duration::from_secs(3_600),
+    )
+    .map(|page| page.value)
 }
 
 /// Each record cost an opening and a buffer of 256 KiB.
 #[test]
-fn a_listener_that_is_behind_opens_a_log_file_once_for_a_page() {
-    let mut followed = Followed::new(Budget::default());
-    let begin = followed.feed.end();
-    (0..200).for_each(|number| followed.commit(vec![change(number, number, 10)]));
-    let log = Arc::new(followed.log.reader());
-    let feed = ChangeFeed::new(Arc::clone(&log) as _, followed.feed.end(), Budget::default());
-    let page = read(&feed, &after(begin, "none"), ReadTier::Disk).expect("readable");
-    assert_eq!((page.events.len(), page.next), (0, followed.feed.end()));
+fn lagging_watcher_opens_log_file_once_per_page() {
+    let mut harness = FeedHarness::new(Budget::default());
+    let start = harness.feed.end();
+    (0..200).for_each(|number| harness.commit(vec![change(number, number, 10)]));
+    let log = Arc::new(harness.log.reader());
+    let feed = ChangeFeed::new(Arc::clone(&log) as _, harness.feed.end(), Budget::default());
+    let page = read(&feed, &after(start, "none"), ReadTier::Disk).expect("readable");
+    assert_eq!((page.events.len(), page.next), (0, harness.feed.end()));
     assert_eq!(log.opened.load(Ordering::Relaxed), 1, "files were opened");
 }
 
 /// Each listener read and decoded all of a group with more than some 240 changes.
 #[test]
-fn a_large_group_is_read_from_memory() {
-    let mut followed = Followed::new(Budget::new(64 * MIB));
-    let begin = followed.feed.end();
+fn large_group_is_read_from_memory() {
+    let mut harness = FeedHarness::new(Budget::new(64 * MIB));
+    let start = harness.feed.end();
     // Somebody listens.
-    read(&followed.feed, &after(begin, ""), ReadTier::Memory).expect("it is up to date");
-    followed.feed.latest(1);
-    followed.commit_group(5_000, 100);
+    read(&harness.feed, &after(start, ""), ReadTier::Memory).expect("it is up to date");
+    harness.feed.latest(1);
+    harness.commit_group(5_000, 100);
     let page =
-        read(&followed.feed, &after(begin, "42/"), ReadTier::Memory).expect("it is in memory");
+        read(&harness.feed, &after(start, "42/"), ReadTier::Memory).expect("it is in memory");
     assert_eq!(page.events.len(), 50);
     assert_eq!(
         page,
-        read(&followed.restarted(), &after(begin, "42/"), ReadTier::Disk).expect("readable")
+        read(&harness.restarted(), &after(start, "42/"), ReadTier::Disk).expect("readable")
     );
 }
 
 #[test]
-fn of_larger_groups_the_keys_alone_are_in_memory() {
-    let mut followed = Followed::new(Budget::new(64 * MIB));
-    let begin = followed.feed.end();
-    followed.feed.latest(1);
-    followed.commit_group(1_000, 10_000);
-    let full = after(begin, "42/");
-    assert!(matches!(read(&followed.feed, &full, ReadTier::Memory), Err(EngineError::WouldBlock)));
-    let page = read(&followed.feed, &full, ReadTier::Disk).expect("readable");
+fn oversized_group_is_cached_without_values() {
+    let mut harness = FeedHarness::new(Budget::new(64 * MIB));
+    let start = harness.feed.end();
+    harness.feed.latest(1);
+    harness.commit_group(1_000, 10_000);
+    let full = after(start, "42/");
+    assert!(matches!(read(&harness.feed, &full, ReadTier::Memory), Err(EngineError::WouldBlock)));
+    let page = read(&harness.feed, &full, ReadTier::Disk).expect("readable");
     assert!(
         page.events.iter().any(|event| matches!(event, ChangeEvent::Put(entry) if entry.value.as_ref().is_some_and(|v| v.len() == 10_000)))
     );
     let headers = FeedQuery { projection: Projection::Header, ..full };
     assert_eq!(
-        read(&followed.feed, &headers, ReadTier::Memory).expect("in memory").events.len(),
+        read(&harness.feed, &headers, ReadTier::Memory).expect("in memory").events.len(),
         page.events.len()
     );
-    let none = read(&followed.feed, &after(begin, "none"), ReadTier::Memory).expect("in memory");
-    assert_eq!((none.events.len(), none.next), (0, followed.feed.end()));
+    let none = read(&harness.feed, &after(start, "none"), ReadTier::Memory).expect("in memory");
+    assert_eq!((none.events.len(), none.next), (0, harness.feed.end()));
 }
 
 /// However they are read, pages end between the same batches.
 #[test]
 fn pages_from_memory_and_from_files_are_the_same() {
-    let mut followed = Followed::new(Budget::default());
-    let begin = followed.feed.end();
-    followed.feed.latest(1);
+    let mut harness = FeedHarness::new(Budget::default());
+    let start = harness.feed.end();
+    harness.feed.latest(1);
     for changes in [1, 12, 300] {
-        followed.commit_group(changes, 3);
+        harness.commit_group(changes, 3);
     }
-    let restarted = followed.restarted();
+    let restarted = harness.restarted();
     for prefix in ["", "0", "42/", "42/6", "99/", "none"] {
         for limit in [1, 2, 10, 1_000] {
-            let (mut query, mut pages) = (FeedQuery { limit, ..after(begin, prefix) }, 0);
-            while query.after != followed.feed.end() {
-                let page = read(&followed.feed, &query, ReadTier::Memory).expect("in memory");
+            let (mut query, mut pages) = (FeedQuery { limit, ..after(start, prefix) }, 0);
+            while query.after != harness.feed.end() {
+                let page = read(&harness.feed, &query, ReadTier::Memory).expect("in memory");
                 assert_eq!(
                     page,
                     read(&restarted, &query, ReadTier::Disk).expect("readable"),
@@ -163,55 +168,55 @@ fn pages_from_memory_and_from_files_are_the_same() {
 }
 
 #[test]
-fn records_in_memory_give_way_to_pages() {
-    let mut followed = Followed::new(Budget::new(4 * MIB));
-    let (begin, budget) = (followed.feed.end(), followed.feed.budget.clone());
+fn record_cache_leaves_budget_for_pages() {
+    let mut harness = FeedHarness::new(Budget::new(4 * MIB));
+    let (start, budget) = (harness.feed.end(), harness.feed.budget.clone());
     for _ in 0..50 {
-        followed.feed.latest(1);
-        followed.commit_group(200, 100);
+        harness.feed.latest(1);
+        harness.commit_group(200, 100);
         assert!(budget.used() <= MIB, "{} bytes are taken", budget.used());
     }
     assert!(budget.used() > MIB / 2, "{} bytes are taken", budget.used());
-    let taken = budget.reserve(4 * MIB - budget.used()).expect("it is there");
-    followed.commit_group(200, 100);
+    let reserved = budget.reserve(4 * MIB - budget.used()).expect("it is there");
+    harness.commit_group(200, 100);
     assert!(
-        taken.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2,
+        reserved.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2,
         "{} bytes are taken",
         budget.used()
     );
-    drop(taken);
-    let mut query = after(begin, "42/");
-    while query.after != followed.feed.end() {
-        query.after = read(&followed.feed, &query, ReadTier::Disk).expect("readable").next;
+    drop(reserved);
+    let mut query = after(start, "42/");
+    while query.after != harness.feed.end() {
+        query.after = read(&harness.feed, &query, ReadTier::Disk).expect("readable").next;
     }
 }
 
 /// A feed at record 5, and a listener that waits there.
-fn waiting_at_five() -> (Followed, Arc<ChangeFeed>, FeedQuery, Waiting) {
-    let mut followed = Followed::new(Budget::default());
-    (0..5).for_each(|number| followed.commit(vec![change(number, number, 10)]));
-    let feed = Arc::new(followed.restarted());
+fn waiting_at_five() -> (FeedHarness, Arc<ChangeFeed>, FeedQuery, WatchRegistration) {
+    let mut harness = FeedHarness::new(Budget::default());
+    (0..5).for_each(|number| harness.commit(vec![change(number, number, 10)]));
+    let feed = Arc::new(harness.restarted());
     let query = after(feed.end(), "");
     let waiting = feed.wait(&query).expect("it has read everything");
-    (followed, feed, query, waiting)
+    (harness, feed, query, waiting)
 }
 
 fn publish(feed: &ChangeFeed, number: u64) {
     let record = CommitRecord { keys: vec![change(number, number, 10)], ..CommitRecord::default() };
-    feed.publish(RecordId { number, run: feed.end().run }, &record, LogOffset::default());
+    feed.publish(RecordId { number, incarnation: feed.end().run }, &record, LogOffset::default());
 }
 
 /// The next record woke it with the place before that record, and a time-out gave it the new end.
 #[tokio::test]
-async fn a_listener_that_waits_through_a_copy_loses_its_cursor() {
+async fn snapshot_install_invalidates_cursor_of_waiting_watcher() {
     for (before, later) in [(None, None), (None, Some(10)), (Some(6), Some(10))] {
         let (_files, feed, mut query, mut waiting) = waiting_at_five();
         before.into_iter().for_each(|number| publish(&feed, number));
-        feed.restart(RecordId { number: 9, run: query.after.run });
+        feed.restart(RecordId { number: 9, incarnation: query.after.run });
         later.into_iter().for_each(|number| publish(&feed, number));
         query.after =
-            waiting.until(tokio::time::Instant::now()).await.expect("the copy wakes it").after;
-        let read = feed.read(&query, &waiting.found(), ReadTier::Disk).map(|page| page.value);
+            waiting.wait_until(tokio::time::Instant::now()).await.expect("the copy wakes it").after;
+        let read = feed.read(&query, &waiting.matches(), ReadTier::Disk).map(|page| page.value);
         assert!(
             matches!(read, Err(EngineError::Purged)),
             "records {before:?} and {later:?} around the copy: {read:?}"
@@ -221,9 +226,9 @@ async fn a_listener_that_waits_through_a_copy_loses_its_cursor() {
 
 /// A stopping node closes its feed before it applies its last entries.
 #[tokio::test]
-async fn a_listener_that_a_stop_lets_go_keeps_its_place() {
+async fn watcher_released_by_shutdown_keeps_its_cursor() {
     let (_files, feed, query, mut waiting) = waiting_at_five();
     feed.close();
     publish(&feed, 6);
-    assert_eq!(waiting.until(tokio::time::Instant::now()).await.err(), Some(query.after));
+    assert_eq!(waiting.wait_until(tokio::time::Instant::now()).await.err(), Some(query.after));
 }

@@ -1,6 +1,8 @@
-//! `Waiters`: listeners that have read everything, found by the keys that they wait for. Nobody is woken for a change that is for others.
+//! `FeedWaiters`: listeners that have read everything, found by the keys that they wait for. Nobody
+//! is woken for a change that is for others.
 //!
-//! They are woken at a limited rate: however many there are, writes keep the processor. Those who wait longer get more changes at once.
+//! They are woken at a limited rate: however many there are, writes keep the processor. Those who
+//! wait longer get more changes at once.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,70 +14,70 @@ use kvstore_types::FeedCursor;
 use tokio::sync::oneshot;
 
 /// The time between the turns of two listeners.
-const INTERVAL: Duration = Duration::from_micros(500);
+const WAKEUP_INTERVAL: Duration = Duration::from_micros(500);
 /// So many records are named to a listener at once.
-const PLACES_MAX: usize = 64;
+const MATCHES_MAX: usize = 64;
 
 /// There is something for a listener.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Woken {
+pub(crate) struct Wakeup {
     /// Up to here there was nothing.
     pub(crate) after: FeedCursor,
     /// When it is its turn to read.
-    pub(crate) turn: Instant,
+    pub(crate) read_at: Instant,
 }
 
 /// Where there is something for a listener that was woken: it need not look through what is for others.
 #[derive(Debug, Clone, Default)]
-pub struct Found {
+pub struct MatchingRecords {
     /// Each before a record with keys that it waits for.
-    places: Vec<FeedCursor>,
+    cursors: Vec<FeedCursor>,
     /// Up to here there is nothing else.
     end: FeedCursor,
 }
 
-impl Found {
+impl MatchingRecords {
     /// The place before the next record for the listener, where others lie between.
     pub(super) fn skip(&self, from: &FeedCursor) -> Option<FeedCursor> {
         if from.changes > 0 || from.record >= self.end.record {
             return None;
         }
-        let next = self.places.partition_point(|place| place.record < from.record);
-        let next = self.places.get(next).unwrap_or(&self.end);
+        let next = self.cursors.partition_point(|cursor| cursor.record < from.record);
+        let next = self.cursors.get(next).unwrap_or(&self.end);
         (next.record > from.record).then_some(*next)
     }
 }
 
 /// Those who wait for keys that begin alike.
 #[derive(Default)]
-struct OfPrefix {
-    asleep: BTreeMap<u64, oneshot::Sender<Woken>>,
+struct PrefixWatchers {
+    asleep: BTreeMap<u64, oneshot::Sender<Wakeup>>,
     /// Those who were woken and have not read yet, each with the record after which it was. Who waited first was woken first.
     woken: BTreeMap<u64, u64>,
     /// Each before a record with such keys, from the first that one of those was woken for.
-    places: VecDeque<FeedCursor>,
+    cursors: VecDeque<FeedCursor>,
 }
 
 #[derive(Default)]
-pub(super) struct Waiters {
+pub(super) struct FeedWaiters {
     /// By the length of their prefix, then by the prefix.
-    by_length: BTreeMap<usize, HashMap<Box<str>, OfPrefix>>,
-    numbered: u64,
-    next_turn: Option<Instant>,
+    by_length: BTreeMap<usize, HashMap<Box<str>, PrefixWatchers>>,
+    last_id: u64,
+    next_read_at: Option<Instant>,
     /// So many, of all prefixes, were woken and have not read yet.
     woken: u32,
     closed: bool,
 }
 
-impl Waiters {
-    pub(super) fn are_none(&self) -> bool {
+impl FeedWaiters {
+    pub(super) fn is_empty(&self) -> bool {
         self.by_length.is_empty()
     }
 
     /// Lets somebody wait for keys that begin with `prefix`, under a number. Once closed, nobody has to wait.
-    pub(super) fn add(&mut self, prefix: &str) -> (u64, oneshot::Receiver<Woken>) {
+    pub(super) fn add(&mut self, prefix: &str) -> (u64, oneshot::Receiver<Wakeup>) {
         let (wake, woken) = oneshot::channel();
-        self.numbered += 1;
+        self.last_id += 1;
         if !self.closed {
             self.by_length
                 .entry(prefix.len())
@@ -83,33 +85,40 @@ impl Waiters {
                 .entry(prefix.into())
                 .or_default()
                 .asleep
-                .insert(self.numbered, wake);
+                .insert(self.last_id, wake);
         }
-        (self.numbered, woken)
+        (self.last_id, woken)
     }
 
     /// What there is for somebody who was woken, up to the end. `None` once all were let go.
-    pub(super) fn found(&self, prefix: &str, number: u64, end: FeedCursor) -> Option<Found> {
-        let listeners = self.by_length.get(&prefix.len())?.get(prefix)?;
-        let after = listeners.woken.get(&number)?;
-        let first = listeners.places.partition_point(|place| place.record < *after);
-        let mut places: Vec<_> =
-            listeners.places.range(first..).take(PLACES_MAX + 1).copied().collect();
-        let end = if places.len() > PLACES_MAX { places.pop().unwrap_or(end) } else { end };
-        Some(Found { places, end })
+    pub(super) fn matches(
+        &self,
+        prefix: &str,
+        id: u64,
+        end: FeedCursor,
+    ) -> Option<MatchingRecords> {
+        let watchers = self.by_length.get(&prefix.len())?.get(prefix)?;
+        let after = watchers.woken.get(&id)?;
+        let first = watchers.cursors.partition_point(|cursor| cursor.record < *after);
+        let mut cursors: Vec<_> =
+            watchers.cursors.range(first..).take(MATCHES_MAX + 1).copied().collect();
+        let end = if cursors.len() > MATCHES_MAX { cursors.pop().unwrap_or(end) } else { end };
+        Some(MatchingRecords { cursors, end })
     }
 
     /// Forgets somebody who waited, woken or not.
-    pub(super) fn remove(&mut self, prefix: &str, number: u64) {
+    pub(super) fn remove(&mut self, prefix: &str, id: u64) {
         let Some(prefixes) = self.by_length.get_mut(&prefix.len()) else { return };
-        let Some(OfPrefix { asleep, woken, places }) = prefixes.get_mut(prefix) else { return };
-        if asleep.remove(&number).is_none() && woken.remove(&number).is_some() {
+        let Some(PrefixWatchers { asleep, woken, cursors }) = prefixes.get_mut(prefix) else {
+            return;
+        };
+        if asleep.remove(&id).is_none() && woken.remove(&id).is_some() {
             self.woken = self.woken.saturating_sub(1);
         }
-        let needless = woken.first_key_value().map_or(places.len(), |(_, after)| {
-            places.partition_point(|place| place.record < *after)
+        let obsolete = woken.first_key_value().map_or(cursors.len(), |(_, after)| {
+            cursors.partition_point(|cursor| cursor.record < *after)
         });
-        places.drain(..needless);
+        cursors.drain(..obsolete);
         if woken.is_empty() && asleep.is_empty() {
             prefixes.remove(prefix);
         }
@@ -120,28 +129,28 @@ impl Waiters {
 
     /// Wakes those who wait for one of the keys of the record after this place.
     pub(super) fn wake<'a>(&mut self, keys: impl Iterator<Item = &'a str>, after: FeedCursor) {
-        if self.are_none() {
+        if self.is_empty() {
             return;
         }
         let now = Instant::now();
         for key in keys {
             let lengths = self.by_length.range_mut(..=key.len());
-            let found =
+            let matches =
                 lengths.filter_map(|(length, prefixes)| prefixes.get_mut(key.get(..*length)?));
-            for OfPrefix { asleep, woken, places } in found {
-                if places.back().is_none_or(|last| last.record < after.record) {
-                    places.push_back(after);
+            for PrefixWatchers { asleep, woken, cursors } in matches {
+                if cursors.back().is_none_or(|last| last.record < after.record) {
+                    cursors.push_back(after);
                 }
-                while let Some((number, wake)) = asleep.pop_first() {
+                while let Some((id, wake)) = asleep.pop_first() {
                     // Those who left before their turn delay nobody.
                     self.woken += 1;
-                    let turn = self
-                        .next_turn
-                        .map_or(now, |next| next.clamp(now, now + INTERVAL * self.woken));
-                    self.next_turn = Some(turn + INTERVAL);
-                    woken.insert(number, after.record);
+                    let read_at = self
+                        .next_read_at
+                        .map_or(now, |next| next.clamp(now, now + WAKEUP_INTERVAL * self.woken));
+                    self.next_read_at = Some(read_at + WAKEUP_INTERVAL);
+                    woken.insert(id, after.record);
                     // One that is leaving needs nothing.
-                    let _ = wake.send(Woken { after, turn });
+                    let _ = wake.send(Wakeup { after, read_at });
                 }
             }
         }
@@ -149,12 +158,12 @@ impl Waiters {
 
     /// Wakes all listeners at this place, and forgets which records are for them: each has to read on by itself.
     pub(super) fn interrupt(&mut self, after: FeedCursor) {
-        let turn = Instant::now();
+        let read_at = Instant::now();
         let prefixes =
             std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
-        for wake in prefixes.flat_map(|listeners| listeners.asleep.into_values()) {
+        for wake in prefixes.flat_map(|watchers| watchers.asleep.into_values()) {
             // One that is leaving needs nothing.
-            let _ = wake.send(Woken { after, turn });
+            let _ = wake.send(Wakeup { after, read_at });
         }
         self.woken = 0;
     }
@@ -171,20 +180,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_are_woken_whose_prefix_a_key_has() {
-        let mut waiters = Waiters::default();
+    fn wakes_only_watchers_whose_prefix_matches() {
+        let mut waiters = FeedWaiters::default();
         let mut waiting: Vec<_> = ["", "a", "ab", "ab", "b", "ä", "abc"]
             .into_iter()
             .map(|prefix| (prefix, waiters.add(prefix)))
             .collect();
-        let mut turns = std::collections::BTreeSet::new();
-        let mut woken = |waiters: &mut Waiters, keys: &[&str]| {
+        let mut read_times = std::collections::BTreeSet::new();
+        let mut woken = |waiters: &mut FeedWaiters, keys: &[&str]| {
             waiters.wake(keys.iter().copied(), FeedCursor::default());
             let mut prefixes = Vec::new();
-            waiting.retain_mut(|(prefix, (number, woken))| match woken.try_recv() {
+            waiting.retain_mut(|(prefix, (id, woken))| match woken.try_recv() {
                 Ok(woken) => {
-                    turns.insert(woken.turn);
-                    waiters.remove(prefix, *number);
+                    read_times.insert(woken.read_at);
+                    waiters.remove(prefix, *id);
                     prefixes.push(*prefix);
                     false
                 }
@@ -196,74 +205,79 @@ mod tests {
         assert!(woken(&mut waiters, &["ab", "x"]).is_empty());
         // A prefix ends between two characters, also where its length falls into one.
         assert_eq!(woken(&mut waiters, &["äb", "ö"]), ["ä"]);
-        assert_eq!(turns.len(), 5, "one after the other");
-        let (number, _) = waiters.add("gone");
-        waiters.remove("gone", number);
+        assert_eq!(read_times.len(), 5, "one after the other");
+        let (id, _) = waiters.add("gone");
+        waiters.remove("gone", id);
         assert_eq!(waiters.by_length.keys().copied().collect::<Vec<_>>(), [1, 3]);
         waiters.close();
         assert!(waiters.add("late").1.try_recv().is_err() && waiters.by_length.is_empty());
     }
 
-    fn place(record: u64) -> FeedCursor {
+    fn cursor(record: u64) -> FeedCursor {
         FeedCursor { record, ..FeedCursor::default() }
     }
 
     #[test]
-    fn who_was_woken_finds_what_came_until_its_turn() {
-        let mut waiters = Waiters::default();
+    fn woken_watcher_sees_all_matches_until_it_reads() {
+        let mut waiters = FeedWaiters::default();
         let (first, _first) = waiters.add("a");
         for (before, key) in [(0, "b"), (1, "ab"), (2, "b"), (3, "ac"), (4, "b")] {
-            waiters.wake([key, key].into_iter(), place(before));
+            waiters.wake([key, key].into_iter(), cursor(before));
         }
         let (second, _second) = waiters.add("a");
-        waiters.wake(std::iter::once("a"), place(5));
-        let read = |found: Found| {
-            (0..8).map(|from| found.skip(&place(from)).map(|next| next.record)).collect::<Vec<_>>()
+        waiters.wake(std::iter::once("a"), cursor(5));
+        let read = |matches: MatchingRecords| {
+            (0..8)
+                .map(|from| matches.skip(&cursor(from)).map(|next| next.record))
+                .collect::<Vec<_>>()
         };
-        let found = waiters.found("a", first, place(7)).expect("woken");
-        assert_eq!(read(found), [Some(1), None, Some(3), None, Some(5), None, Some(7), None]);
+        let matches = waiters.matches("a", first, cursor(7)).expect("woken");
+        assert_eq!(read(matches), [Some(1), None, Some(3), None, Some(5), None, Some(7), None]);
         waiters.remove("a", first);
-        let found = waiters.found("a", second, place(7)).expect("woken");
-        assert_eq!(found.places, [place(5)]);
-        assert!(found.skip(&FeedCursor { changes: 1, ..place(6) }).is_none(), "within a record");
+        let matches = waiters.matches("a", second, cursor(7)).expect("woken");
+        assert_eq!(matches.cursors, [cursor(5)]);
+        assert!(matches.skip(&FeedCursor { changes: 1, ..cursor(6) }).is_none(), "within a record");
         waiters.close();
-        assert!(waiters.found("a", second, place(7)).is_none(), "it looks for itself");
+        assert!(waiters.matches("a", second, cursor(7)).is_none(), "it looks for itself");
     }
 
     /// Of several who wait for the same, there is always one that was woken and has not read.
     #[test]
-    fn nothing_is_kept_that_all_have_read() {
-        let mut waiters = Waiters::default();
+    fn matches_are_dropped_once_all_watchers_have_read_them() {
+        let mut waiters = FeedWaiters::default();
         let mut waiting = VecDeque::from([waiters.add("")]);
         for record in 0..10_000 {
             waiting.push_back(waiters.add(""));
-            waiters.wake(std::iter::once("k"), place(record));
-            let (number, _) = waiting.pop_front().expect("somebody");
+            waiters.wake(std::iter::once("k"), cursor(record));
+            let (id, _) = waiting.pop_front().expect("a watcher");
             assert_eq!(
-                waiters.found("", number, place(record + 1)).expect("woken").places.len(),
+                waiters.matches("", id, cursor(record + 1)).expect("woken").cursors.len(),
                 if record == 0 { 1 } else { 2 }
             );
-            waiters.remove("", number);
+            waiters.remove("", id);
         }
-        let (number, _waits) = waiting.pop_front().expect("somebody");
+        let (id, _receiver) = waiting.pop_front().expect("a watcher");
         for record in 10_000..10_100 {
-            waiters.wake(std::iter::once("k"), place(record));
+            waiters.wake(std::iter::once("k"), cursor(record));
         }
-        let found = waiters.found("", number, place(10_100)).expect("woken");
-        assert_eq!((found.places.len(), found.end.record), (PLACES_MAX, 9_999 + PLACES_MAX as u64));
+        let matches = waiters.matches("", id, cursor(10_100)).expect("woken");
+        assert_eq!(
+            (matches.cursors.len(), matches.end.record),
+            (MATCHES_MAX, 9_999 + MATCHES_MAX as u64)
+        );
     }
 
     #[test]
-    fn each_has_a_turn_of_its_own_and_those_who_left_delay_nobody() {
-        let mut waiters = Waiters::default();
+    fn wakeups_are_staggered_and_departed_watchers_cause_no_delay() {
+        let mut waiters = FeedWaiters::default();
         let mut waiting: Vec<_> = (0..5_000).map(|_| waiters.add("")).collect();
         waiters.wake(std::iter::once("k"), FeedCursor::default());
-        let turns: std::collections::BTreeSet<_> =
-            waiting.iter_mut().map(|(_, woken)| woken.try_recv().expect("woken").turn).collect();
-        assert_eq!(turns.len(), 5_000);
-        waiting.into_iter().for_each(|(number, _)| waiters.remove("", number));
+        let read_times: std::collections::BTreeSet<_> =
+            waiting.iter_mut().map(|(_, woken)| woken.try_recv().expect("woken").read_at).collect();
+        assert_eq!(read_times.len(), 5_000);
+        waiting.into_iter().for_each(|(id, _)| waiters.remove("", id));
         let (_, mut woken) = waiters.add("");
         waiters.wake(std::iter::once("k"), FeedCursor::default());
-        assert!(woken.try_recv().expect("woken").turn <= Instant::now() + INTERVAL);
+        assert!(woken.try_recv().expect("woken").read_at <= Instant::now() + WAKEUP_INTERVAL);
     }
 }

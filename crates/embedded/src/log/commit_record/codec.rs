@@ -19,7 +19,7 @@ use kvstore_types::{
     encoding::{Reader, Writer},
 };
 
-use super::{After, CommitRecord, KeyChange, RequestChange, Stored};
+use super::{CommitRecord, KeyChange, NewState, PreviousEntry, RequestChange};
 
 const FORMAT: u8 = 1;
 const PUT: u8 = 0;
@@ -27,12 +27,12 @@ const DELETED: u8 = 1;
 const EXPIRED: u8 = 2;
 /// Set in the tag of a key that held an entry.
 const REPLACES: u8 = 4;
-const KEPT: u8 = 0;
-const FORGOTTEN: u8 = 1;
+const INSERTED: u8 = 0;
+const EVICTED: u8 = 1;
 
 impl CommitRecord {
     /// Appends the heads.
-    pub fn encode_heads(&self, out: &mut Vec<u8>) {
+    pub fn encode_headers(&self, out: &mut Vec<u8>) {
         out.push(FORMAT);
         out.put_varint(self.position.revision.0);
         out.put_time(self.position.stamp);
@@ -51,7 +51,7 @@ impl CommitRecord {
     /// The values, in the order of their heads.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> + Clone {
         self.keys.iter().filter_map(|change| {
-            if let After::Put(_, value) = &change.after { Some(&value.bytes) } else { None }
+            if let NewState::Put(_, value) = &change.after { Some(&value.bytes) } else { None }
         })
     }
 
@@ -59,16 +59,16 @@ impl CommitRecord {
     ///
     /// # Errors
     /// As for [`Self::decode`].
-    pub(crate) fn position_in(mut heads: &[u8]) -> Result<Position, DecodeError> {
-        decode_position(&mut heads)
+    pub(crate) fn position_from_headers(mut headers: &[u8]) -> Result<Position, DecodeError> {
+        decode_position(&mut headers)
     }
 
     /// Reads both. The values are slices of `values`, and keep all of it.
     ///
     /// # Errors
     /// The bytes are not what this version writes.
-    pub fn decode(heads: &[u8], values: Bytes) -> Result<Self, DecodeError> {
-        let mut decoded = Self::decode_heads(heads)?;
+    pub fn decode(headers: &[u8], values: Bytes) -> Result<Self, DecodeError> {
+        let mut decoded = Self::decode_headers(headers)?;
         add_values(&mut decoded.keys, values)?;
         Ok(decoded)
     }
@@ -77,16 +77,16 @@ impl CommitRecord {
     ///
     /// # Errors
     /// As for [`Self::decode`].
-    pub(crate) fn decode_heads(mut heads: &[u8]) -> Result<Self, DecodeError> {
-        let heads = &mut heads;
-        let position = decode_position(heads)?;
-        let request_bytes = heads.take_varint()?;
-        let keys = take_list(heads, KeyChange::decode)?;
-        let requests = take_list(heads, RequestChange::decode)?;
-        let meta = take_list(heads, |heads| {
-            Ok((text(heads.take_bytes()?)?.to_owned(), heads.take_bytes()?.to_vec()))
+    pub(crate) fn decode_headers(mut headers: &[u8]) -> Result<Self, DecodeError> {
+        let headers = &mut headers;
+        let position = decode_position(headers)?;
+        let request_bytes = headers.take_varint()?;
+        let keys = take_list(headers, KeyChange::decode)?;
+        let requests = take_list(headers, RequestChange::decode)?;
+        let meta = take_list(headers, |headers| {
+            Ok((text(headers.take_bytes()?)?.to_owned(), headers.take_bytes()?.to_vec()))
         })?;
-        if heads.is_empty() {
+        if headers.is_empty() {
             Ok(Self { position, request_bytes, keys, requests, meta })
         } else {
             Err(DecodeError::TrailingBytes)
@@ -100,7 +100,7 @@ impl CommitRecord {
 /// There are more bytes or fewer than the heads say.
 pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result<(), DecodeError> {
     for change in changes {
-        if let After::Put(header, value) = &mut change.after {
+        if let NewState::Put(header, value) = &mut change.after {
             let length = usize::try_from(header.value_len).map_err(|_| DecodeError::OutOfRange)?;
             if length > values.len() {
                 return Err(DecodeError::Truncated);
@@ -111,10 +111,10 @@ pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result
     if values.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }
 }
 
-fn decode_position(heads: &mut &[u8]) -> Result<Position, DecodeError> {
-    match heads.take_u8()? {
+fn decode_position(headers: &mut &[u8]) -> Result<Position, DecodeError> {
+    match headers.take_u8()? {
         FORMAT => {
-            Ok(Position { revision: Revision(heads.take_varint()?), stamp: heads.take_time()? })
+            Ok(Position { revision: Revision(headers.take_varint()?), stamp: headers.take_time()? })
         }
         other => Err(DecodeError::UnknownFormat(other)),
     }
@@ -123,53 +123,53 @@ fn decode_position(heads: &mut &[u8]) -> Result<Position, DecodeError> {
 impl KeyChange {
     fn encode(&self, out: &mut Vec<u8>) {
         let kind = match self.after {
-            After::Put(..) => PUT,
-            After::Deleted(_) => DELETED,
-            After::Expired => EXPIRED,
+            NewState::Put(..) => PUT,
+            NewState::Deleted(_) => DELETED,
+            NewState::Expired => EXPIRED,
         };
         out.push(if self.before.is_some() { kind | REPLACES } else { kind });
         out.put_bytes(self.key.as_bytes());
-        if let Some(Stored { revision, expires_at, is_out_of_line }) = self.before {
+        if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = self.before {
             out.put_varint(revision.0);
             out.put_time(expires_at.unwrap_or(Timestamp::ZERO));
             out.push(u8::from(is_out_of_line));
         }
         match &self.after {
-            After::Put(header, value) => {
+            NewState::Put(header, value) => {
                 header.encode(out);
                 out.put_bytes(value.media_type.as_ref().map_or("", MediaType::as_str).as_bytes());
             }
-            After::Deleted(revision) => out.put_varint(revision.0),
-            After::Expired => {}
+            NewState::Deleted(revision) => out.put_varint(revision.0),
+            NewState::Expired => {}
         }
     }
 
-    fn decode(heads: &mut &[u8]) -> Result<Self, DecodeError> {
-        let tag = heads.take_u8()?;
-        let key = Key::from_stored(heads.take_bytes()?).map_err(|_| DecodeError::OutOfRange)?;
+    fn decode(headers: &mut &[u8]) -> Result<Self, DecodeError> {
+        let tag = headers.take_u8()?;
+        let key = Key::from_stored(headers.take_bytes()?).map_err(|_| DecodeError::OutOfRange)?;
         let before = if tag & REPLACES != 0 {
             let (revision, expires_at) =
-                (Revision(heads.take_varint()?), take_optional_time(heads)?);
-            let is_out_of_line = match heads.take_u8()? {
+                (Revision(headers.take_varint()?), take_optional_time(headers)?);
+            let is_out_of_line = match headers.take_u8()? {
                 0 => false,
                 1 => true,
                 _ => return Err(DecodeError::OutOfRange),
             };
-            Some(Stored { revision, expires_at, is_out_of_line })
+            Some(PreviousEntry { revision, expires_at, is_out_of_line })
         } else {
             None
         };
         let after = match tag & !REPLACES {
             PUT => {
-                let header = Header::decode(heads)?;
-                let media_type = match text(heads.take_bytes()?)? {
+                let header = Header::decode(headers)?;
+                let media_type = match text(headers.take_bytes()?)? {
                     "" => None,
-                    named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
+                    name => Some(MediaType::new(name).map_err(|_| DecodeError::OutOfRange)?),
                 };
-                After::Put(header, Value::from_stored(Bytes::new(), media_type))
+                NewState::Put(header, Value::from_stored(Bytes::new(), media_type))
             }
-            DELETED => After::Deleted(Revision(heads.take_varint()?)),
-            EXPIRED => After::Expired,
+            DELETED => NewState::Deleted(Revision(headers.take_varint()?)),
+            EXPIRED => NewState::Expired,
             _ => return Err(DecodeError::OutOfRange),
         };
         Ok(Self { key, before, after })
@@ -179,42 +179,42 @@ impl KeyChange {
 impl RequestChange {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Kept { key, record, ended } => {
-                out.push(KEPT);
+            Self::Inserted { key, record, replaced: ended } => {
+                out.push(INSERTED);
                 out.put_bytes(key.as_str().as_bytes());
                 out.put_time(ended.unwrap_or(Timestamp::ZERO));
                 out.put_bytes(&record.encode());
             }
-            Self::Forgotten { key, stamp } => {
-                out.push(FORGOTTEN);
+            Self::Evicted { key, stamp } => {
+                out.push(EVICTED);
                 out.put_bytes(key.as_str().as_bytes());
                 out.put_time(*stamp);
             }
         }
     }
 
-    fn decode(heads: &mut &[u8]) -> Result<Self, DecodeError> {
-        let tag = heads.take_u8()?;
-        let key =
-            IdempotencyKey::new(text(heads.take_bytes()?)?).map_err(|_| DecodeError::OutOfRange)?;
+    fn decode(headers: &mut &[u8]) -> Result<Self, DecodeError> {
+        let tag = headers.take_u8()?;
+        let key = IdempotencyKey::new(text(headers.take_bytes()?)?)
+            .map_err(|_| DecodeError::OutOfRange)?;
         match tag {
-            KEPT => {
-                let ended = take_optional_time(heads)?;
-                Ok(Self::Kept {
+            INSERTED => {
+                let ended = take_optional_time(headers)?;
+                Ok(Self::Inserted {
                     key,
-                    ended,
-                    record: IdempotencyRecord::decode(heads.take_bytes()?)?,
+                    replaced: ended,
+                    record: IdempotencyRecord::decode(headers.take_bytes()?)?,
                 })
             }
-            FORGOTTEN => Ok(Self::Forgotten { key, stamp: heads.take_time()? }),
+            EVICTED => Ok(Self::Evicted { key, stamp: headers.take_time()? }),
             _ => Err(DecodeError::OutOfRange),
         }
     }
 }
 
 /// No entry expires at the epoch, and no record was made then.
-fn take_optional_time(heads: &mut &[u8]) -> Result<Option<Timestamp>, DecodeError> {
-    Ok(Some(heads.take_time()?).filter(|time| *time != Timestamp::ZERO))
+fn take_optional_time(headers: &mut &[u8]) -> Result<Option<Timestamp>, DecodeError> {
+    Ok(Some(headers.take_time()?).filter(|time| *time != Timestamp::ZERO))
 }
 
 fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
@@ -222,9 +222,9 @@ fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
 }
 
 fn take_list<T>(
-    heads: &mut &[u8],
+    headers: &mut &[u8],
     mut take: impl FnMut(&mut &[u8]) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
-    let count = heads.take_varint()?;
-    (0..count).map(|_| take(heads)).collect()
+    let count = headers.take_varint()?;
+    (0..count).map(|_| take(headers)).collect()
 }

@@ -21,7 +21,7 @@ pub(crate) fn sample() -> CommitRecord {
         value_len,
     };
     let stored = |is_out_of_line: bool| {
-        Some(Stored {
+        Some(PreviousEntry {
             revision: Revision(7),
             expires_at: is_out_of_line.then_some(LATER),
             is_out_of_line,
@@ -47,65 +47,65 @@ pub(crate) fn sample() -> CommitRecord {
         position: Position { revision: Revision(301), stamp: LATER.next() },
         request_bytes: 1 << 40,
         keys: vec![
-            KeyChange { key: key("a"), before: None, after: After::Put(header(1), "1".into()) },
+            KeyChange { key: key("a"), before: None, after: NewState::Put(header(1), "1".into()) },
             KeyChange {
                 key: key("é"),
                 before: stored(true),
-                after: After::Put(header(5_000), typed),
+                after: NewState::Put(header(5_000), typed),
             },
             KeyChange {
                 key: key("b"),
                 before: stored(false),
-                after: After::Deleted(Revision(301)),
+                after: NewState::Deleted(Revision(301)),
             },
-            KeyChange { key: key("c"), before: stored(true), after: After::Expired },
+            KeyChange { key: key("c"), before: stored(true), after: NewState::Expired },
         ],
         requests: vec![
-            RequestChange::Kept {
+            RequestChange::Inserted {
                 key: request("once"),
                 record: IdempotencyRecord::of(RequestHash([9; 32]), &batch, &applied),
-                ended: Some(LATER),
+                replaced: Some(LATER),
             },
-            RequestChange::Forgotten { key: request("long-ago"), stamp: LATER },
+            RequestChange::Evicted { key: request("long-ago"), stamp: LATER },
         ],
         meta: vec![("clock".into(), vec![0; 16])],
     }
 }
 
 fn encoded(changes: &CommitRecord) -> (Vec<u8>, Vec<u8>) {
-    let mut heads = Vec::new();
-    changes.encode_heads(&mut heads);
-    (heads, changes.values().flat_map(|value| value.iter().copied()).collect())
+    let mut headers = Vec::new();
+    changes.encode_headers(&mut headers);
+    (headers, changes.values().flat_map(|value| value.iter().copied()).collect())
 }
 
 #[test]
-fn changes_come_back() {
+fn commit_record_round_trips() {
     for changes in [sample(), CommitRecord::default()] {
-        let (heads, values) = encoded(&changes);
-        assert_eq!(CommitRecord::position_in(&heads), Ok(changes.position));
-        assert_eq!(CommitRecord::decode(&heads, values.into()), Ok(changes));
+        let (headers, values) = encoded(&changes);
+        assert_eq!(CommitRecord::position_from_headers(&headers), Ok(changes.position));
+        assert_eq!(CommitRecord::decode(&headers, values.into()), Ok(changes));
     }
 }
 
 #[test]
-fn changes_that_are_cut_or_longer_are_refused() {
-    let (heads, values) = encoded(&sample());
-    for end in 0..heads.len() {
+fn truncated_or_padded_records_are_rejected() {
+    let (headers, values) = encoded(&sample());
+    for end in 0..headers.len() {
         assert!(
-            CommitRecord::decode(&heads[..end], values.clone().into()).is_err(),
+            CommitRecord::decode(&headers[..end], values.clone().into()).is_err(),
             "heads cut to {end} bytes were read"
         );
     }
     assert!(
-        CommitRecord::decode(&heads, values[1..].to_vec().into()).is_err(),
+        CommitRecord::decode(&headers, values[1..].to_vec().into()).is_err(),
         "a value ends early"
     );
     assert!(
-        CommitRecord::decode(&heads, [&values[..], &[0]].concat().into()).is_err(),
+        CommitRecord::decode(&headers, [&values[..], &[0]].concat().into()).is_err(),
         "a byte belongs to no value"
     );
     assert!(
-        CommitRecord::decode(&[&heads[..], &[0]].concat(), values.into()).is_err(),
+        CommitRecord::decode(&[&headers[..], &[0]].concat(), values.into()).is_err(),
         "a byte belongs to no list"
     );
 }

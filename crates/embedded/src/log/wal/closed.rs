@@ -12,9 +12,9 @@ use std::{
 
 use super::{
     reader::first_number,
-    segment::{self, Name},
+    segment::{self, SegmentName},
 };
-use crate::config::ChangesKept;
+use crate::config::ChangeRetention;
 
 /// A segment that is no longer appended to.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ pub struct ClosedSegment {
     /// Its last record.
     pub last: u64,
     pub bytes: u64,
-    pub closed: Instant,
+    pub closed_at: Instant,
 }
 
 /// The closed segments of a log, oldest first.
@@ -46,7 +46,7 @@ impl ClosedSegments {
                 path: name.path,
                 last,
                 bytes: file.len(),
-                closed: Instant::now(),
+                closed_at: Instant::now(),
             });
             closed.bytes += file.len();
             closed.oldest = file.modified().ok();
@@ -56,12 +56,12 @@ impl ClosedSegments {
     }
 
     /// Notes that a segment was closed that ends with record `last`.
-    pub(super) fn push(&mut self, name: &Name, last: u64, bytes: u64) {
+    pub(super) fn push(&mut self, name: &SegmentName, last: u64, bytes: u64) {
         self.segments.push_back(ClosedSegment {
             path: name.path.clone(),
             last,
             bytes,
-            closed: Instant::now(),
+            closed_at: Instant::now(),
         });
         self.bytes += bytes;
     }
@@ -84,7 +84,7 @@ impl ClosedSegments {
     pub(super) fn purge(
         &mut self,
         number: u64,
-        kept: &ChangesKept,
+        retention: &ChangeRetention,
         missing_bytes: u64,
     ) -> Vec<PathBuf> {
         let mut bytes: u64 = self
@@ -94,10 +94,10 @@ impl ClosedSegments {
             .map(|segment| segment.bytes)
             .sum();
         let (bytes_max, mut purged) =
-            (kept.bytes.min(bytes.saturating_sub(missing_bytes)), Vec::new());
+            (retention.bytes.min(bytes.saturating_sub(missing_bytes)), Vec::new());
         while let Some(oldest) = self.segments.pop_front_if(|oldest| {
-            let is_needless = bytes > bytes_max || oldest.closed.elapsed() > kept.age;
-            oldest.last <= number && is_needless
+            let is_obsolete = bytes > bytes_max || oldest.closed_at.elapsed() > retention.age;
+            oldest.last <= number && is_obsolete
         }) {
             bytes = bytes.saturating_sub(oldest.bytes);
             self.bytes = self.bytes.saturating_sub(oldest.bytes);

@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    reader::{Fault, Record, SegmentReader, first_number},
-    segment::{self, FIRST_RECORD, Name},
+    reader::{Record, RecordError, SegmentReader, first_number},
+    segment::{self, FIRST_RECORD, SegmentName},
 };
 
 /// Where a record begins, or would.
@@ -37,8 +37,8 @@ impl LogReader {
     }
 
     /// Reads records that are in the log by now.
-    pub const fn records(&self) -> Records<'_> {
-        Records { log: self, segment: None }
+    pub const fn records(&self) -> RecordReader<'_> {
+        RecordReader { log: self, segment: None }
     }
 
     /// Where the successor of a record begins, if the log has it. The heads of one segment are read.
@@ -58,12 +58,12 @@ impl LogReader {
                     return Ok(None);
                 }
             }
-            return Ok(Some(LogOffset { segment: name.number, offset: reader.at() }));
+            return Ok(Some(LogOffset { segment: name.number, offset: reader.offset() }));
         }
         Ok(None)
     }
 
-    fn open(&self, name: &Name, offset: u64) -> io::Result<Option<SegmentReader>> {
+    fn open(&self, name: &SegmentName, offset: u64) -> io::Result<Option<SegmentReader>> {
         #[cfg(test)]
         self.opened.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         match SegmentReader::open_at(name, offset) {
@@ -74,41 +74,41 @@ impl LogReader {
 }
 
 /// Records, mostly one after the other: the file stays open between them.
-pub struct Records<'a> {
+pub struct RecordReader<'a> {
     log: &'a LogReader,
-    segment: Option<(Name, SegmentReader)>,
+    segment: Option<(SegmentName, SegmentReader)>,
 }
 
-impl Records<'_> {
+impl RecordReader<'_> {
     /// The record at a place, and the place after it. Where a segment ends there, that is the first one of the next. It has its values only
     /// if they are wanted by who sees the rest of it. `None` where there is no such record, or not any more.
     pub fn read(
         &mut self,
-        place: LogOffset,
+        position: LogOffset,
         wants_values: &mut dyn FnMut(&Record) -> bool,
     ) -> io::Result<Option<(Record, LogOffset)>> {
         if let Some(found) = self.read_at(
-            Name::new(&self.log.dir, &self.log.store, place.segment),
-            place.offset,
+            SegmentName::new(&self.log.dir, &self.log.store, position.segment),
+            position.offset,
             wants_values,
         )? {
             return Ok(Some(found));
         }
         let next = segment::list(&self.log.dir, &self.log.store)?
             .into_iter()
-            .find(|name| name.number > place.segment);
+            .find(|name| name.number > position.segment);
         next.map_or(Ok(None), |next| self.read_at(next, FIRST_RECORD, wants_values))
     }
 
     fn read_at(
         &mut self,
-        name: Name,
+        name: SegmentName,
         offset: u64,
         wants_values: &mut dyn FnMut(&Record) -> bool,
     ) -> io::Result<Option<(Record, LogOffset)>> {
         let opened = match self.segment.take() {
             Some((open, mut reader)) if open == name => {
-                reader.go_to(offset)?;
+                reader.seek(offset)?;
                 Some(reader)
             }
             _ => self.log.open(&name, offset)?,
@@ -116,15 +116,15 @@ impl Records<'_> {
         let Some(mut reader) = opened else { return Ok(None) };
         match reader.next_with(wants_values)? {
             Ok(record) => {
-                let next = LogOffset { segment: name.number, offset: reader.at() };
+                let next = LogOffset { segment: name.number, offset: reader.offset() };
                 self.segment = Some((name, reader));
                 Ok(Some((record, next)))
             }
             // A place that never was looks like this too.
-            Err(Fault::Nothing | Fault::Header) => Ok(None),
-            Err(fault) => Err(io::Error::new(
+            Err(RecordError::NoRecord | RecordError::CorruptHeader) => Ok(None),
+            Err(error) => Err(io::Error::new(
                 ErrorKind::InvalidData,
-                format!("{} at offset {offset}: {fault}", name.path.display()),
+                format!("{} at offset {offset}: {error}", name.path.display()),
             )),
         }
     }

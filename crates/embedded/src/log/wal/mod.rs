@@ -14,15 +14,15 @@
 //! - The mark (`mark.rs`) says how far acknowledged writes went. So a log that was deleted or emptied is missed.
 //! - Nothing is appended unless there is room for it on the disk.
 
-mod ahead;
 mod closed;
-mod figures;
 mod log_reader;
 pub(crate) mod mark;
+mod preallocator;
 mod reader;
 mod record;
 mod recovery;
 mod segment;
+mod stats;
 #[cfg(test)]
 mod tests;
 
@@ -35,27 +35,27 @@ use rustix::{
     io::Errno,
 };
 
-use self::{
-    ahead::{Ahead, Filling, Prepared},
-    closed::ClosedSegments,
-    record::{ALIGNMENT, HEADER_BYTES, Header},
-    segment::{FIRST_RECORD, Name},
-};
 pub use self::{
     closed::ClosedSegment,
-    figures::LogFigures,
     log_reader::{LogOffset, LogReader},
     reader::Record,
     recovery::Recovery,
+    stats::LogStats,
 };
-pub(crate) use self::{log_reader::Records, record::RecordId, segment::SEGMENT_BYTES};
+use self::{
+    closed::ClosedSegments,
+    preallocator::{Preallocator, PreparedSegment, ZeroFill},
+    record::{ALIGNMENT, HEADER_BYTES, RecordHeader},
+    segment::{FIRST_RECORD, SegmentName},
+};
+pub(crate) use self::{log_reader::RecordReader, record::RecordId, segment::SEGMENT_BYTES};
 use crate::{
-    config::ChangesKept,
-    disk::{file_system::overwrites_in_place, full_disk::is_full},
+    config::ChangeRetention,
+    disk::{file_system::overwrites_in_place, full_disk::is_disk_full},
 };
 
 /// Records up to this size are written over zeros. Larger ones wait for the disk's rate, and their bytes would be written twice.
-const SMALL_BYTES: u64 = 64 << 10;
+const SMALL_RECORD_BYTES: u64 = 64 << 10;
 /// Larger parts of a record go to the file from where they are.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// A buffer that grew beyond this is not kept.
@@ -67,7 +67,7 @@ const SYNC_METRIC: &str = "kvstore_log_sync_seconds";
 pub enum AppendError {
     /// There is no room. Nothing was appended: it can be tried again.
     #[error("the log can't grow: {0}")]
-    NoRoom(io::Error),
+    NoSpace(io::Error),
     /// Whether the record will be found is unknown. Nothing may be appended after it.
     #[error("{0}")]
     Failed(io::Error),
@@ -79,29 +79,29 @@ pub struct WriteAheadLog {
     last: RecordId,
     /// The run of this opening.
     run: u64,
-    current: Prepared,
+    current: PreparedSegment,
     /// Where the next record goes.
-    at: u64,
+    offset: u64,
     /// How much of the current segment is large records.
     large_bytes: u64,
     closed: ClosedSegments,
-    ahead: Ahead,
+    preallocator: Preallocator,
     /// Whether the next segment was asked for.
-    is_next_wanted: bool,
-    fills: bool,
+    is_next_requested: bool,
+    zero_fills: bool,
     buffer: Vec<u8>,
-    figures: Arc<LogFigures>,
+    stats: Arc<LogStats>,
     sync_seconds: metrics::Histogram,
 }
 
 impl WriteAheadLog {
     /// Goes on after what was recovered, in a new segment.
-    pub fn begin(dir: &Path, store: &str, recovered: &Recovery) -> io::Result<Self> {
+    pub fn open(dir: &Path, store: &str, recovered: &Recovery) -> io::Result<Self> {
         create_private_dir(dir)?;
         segment::sync_parent(dir)?;
         let (last, _) = recovered.last();
         let closed = ClosedSegments::read(dir, store, last.number)?;
-        let name = Name::new(dir, store, recovered.next_segment());
+        let name = SegmentName::new(dir, store, recovered.next_segment());
         metrics::describe_histogram!(
             SYNC_METRIC,
             metrics::Unit::Seconds,
@@ -111,18 +111,18 @@ impl WriteAheadLog {
             store: store.to_owned(),
             last,
             run: getrandom::u64().map_err(io::Error::other)?,
-            current: Prepared { file: name.create(store)?, name, zeros_until: FIRST_RECORD },
-            at: FIRST_RECORD,
+            current: PreparedSegment { file: name.create(store)?, name, zeros_until: FIRST_RECORD },
+            offset: FIRST_RECORD,
             large_bytes: 0,
             closed,
-            ahead: Ahead::start(store.to_owned())?,
-            is_next_wanted: false,
-            fills: overwrites_in_place(dir),
+            preallocator: Preallocator::start(store.to_owned())?,
+            is_next_requested: false,
+            zero_fills: overwrites_in_place(dir),
             buffer: Vec::new(),
-            figures: Arc::default(),
+            stats: Arc::default(),
             sync_seconds: metrics::histogram!(SYNC_METRIC),
         };
-        log.note_size();
+        log.update_size_stats();
         Ok(log)
     }
 
@@ -133,62 +133,62 @@ impl WriteAheadLog {
 
     /// The record that the next append will write.
     pub(crate) const fn next(&self) -> RecordId {
-        RecordId { number: self.last.number + 1, run: self.run }
+        RecordId { number: self.last.number + 1, incarnation: self.run }
     }
 
     /// Appends a record and waits until it is on disk.
     pub fn append<'a>(
         &mut self,
-        heads: &[u8],
+        entry_headers: &[u8],
         values: impl Iterator<Item = &'a Bytes> + Clone,
     ) -> Result<RecordId, AppendError> {
-        let no_room = |error: io::Error| AppendError::NoRoom(error);
+        let no_space = |error: io::Error| AppendError::NoSpace(error);
         let sum = |sum, value: &Bytes| crc32c::crc32c_append(sum, value);
-        let header = Header {
+        let header = RecordHeader {
             id: self.next(),
-            predecessor_run: self.last.run,
-            heads_len: u32::try_from(heads.len())
-                .map_err(|error| no_room(io::Error::other(error)))?,
-            heads_sum: crc32c::crc32c(heads),
+            predecessor_run: self.last.incarnation,
+            entry_headers_len: u32::try_from(entry_headers.len())
+                .map_err(|error| no_space(io::Error::other(error)))?,
+            entry_headers_checksum: crc32c::crc32c(entry_headers),
             values_len: values.clone().map(|value| value.len() as u64).sum(),
-            values_sum: values.clone().fold(0, sum),
+            values_checksum: values.clone().fold(0, sum),
         };
         let bytes = header.record_bytes();
-        if self.at > FIRST_RECORD && self.at + bytes > SEGMENT_BYTES {
-            self.next_segment().map_err(no_room)?;
+        if self.offset > FIRST_RECORD && self.offset + bytes > SEGMENT_BYTES {
+            self.next_segment().map_err(no_space)?;
         }
-        self.make_room(bytes).map_err(no_room)?;
-        if let Err(error) = self.write(&header, heads, values) {
+        self.allocate(bytes).map_err(no_space)?;
+        if let Err(error) = self.write(&header, entry_headers, values) {
             // Not every file system keeps the room that it gave.
-            return Err(if is_full(&error) && self.take_back().is_ok() {
-                no_room(error)
+            return Err(if is_disk_full(&error) && self.erase_partial_record().is_ok() {
+                no_space(error)
             } else {
                 AppendError::Failed(error)
             });
         }
-        let began = Instant::now();
+        let started = Instant::now();
         self.current.file.sync_data().map_err(AppendError::Failed)?;
-        self.sync_seconds.record(began.elapsed());
-        self.at += bytes;
-        self.figures.note_appended(bytes);
-        self.note_size();
-        self.large_bytes += if bytes > SMALL_BYTES { bytes } else { 0 };
+        self.sync_seconds.record(started.elapsed());
+        self.offset += bytes;
+        self.stats.record_append(bytes);
+        self.update_size_stats();
+        self.large_bytes += if bytes > SMALL_RECORD_BYTES { bytes } else { 0 };
         self.last = header.id;
-        if self.at > SEGMENT_BYTES / 2 && !self.is_next_wanted {
-            self.is_next_wanted = true;
-            let filling = if self.fills && self.large_bytes < self.at / 2 {
-                Filling::Zeros
+        if self.offset > SEGMENT_BYTES / 2 && !self.is_next_requested {
+            self.is_next_requested = true;
+            let zero_fill = if self.zero_fills && self.large_bytes < self.offset / 2 {
+                ZeroFill::Zeros
             } else {
-                Filling::None
+                ZeroFill::None
             };
-            self.ahead.want(self.next_name(), filling);
+            self.preallocator.request(self.next_name(), zero_fill);
         }
         Ok(header.id)
     }
 
     /// Where the next record begins, unless it begins the next segment.
     pub const fn end(&self) -> LogOffset {
-        LogOffset { segment: self.current.name.number, offset: self.at }
+        LogOffset { segment: self.current.name.number, offset: self.offset }
     }
 
     /// For reading beside this.
@@ -196,8 +196,8 @@ impl WriteAheadLog {
         LogReader::new(self.current.name.path.parent().unwrap_or(Path::new("")), &self.store)
     }
 
-    fn next_name(&self) -> Name {
-        Name::new(
+    fn next_name(&self) -> SegmentName {
+        SegmentName::new(
             self.current.name.path.parent().unwrap_or(Path::new("")),
             &self.store,
             self.current.name.number + 1,
@@ -205,26 +205,26 @@ impl WriteAheadLog {
     }
 
     fn next_segment(&mut self) -> io::Result<()> {
-        let next = self.ahead.take(self.next_name())?;
+        let next = self.preallocator.take(self.next_name())?;
         let before = std::mem::replace(&mut self.current, next);
-        self.closed.push(&before.name, self.last.number, before.zeros_until.max(self.at));
-        (self.at, self.large_bytes, self.is_next_wanted) = (FIRST_RECORD, 0, false);
+        self.closed.push(&before.name, self.last.number, before.zeros_until.max(self.offset));
+        (self.offset, self.large_bytes, self.is_next_requested) = (FIRST_RECORD, 0, false);
         Ok(())
     }
 
     /// Makes sure that the disk has room for the next record before a byte of it is written.
-    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
-        let end = self.at + bytes;
+    fn allocate(&mut self, bytes: u64) -> io::Result<()> {
+        let end = self.offset + bytes;
         if end <= self.current.zeros_until {
             return Ok(());
         }
         // Not every file system can tell. On a broken disk the write itself will fail.
         if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
-            fallocate(&self.current.file, FallocateFlags::empty(), self.at, bytes)
+            fallocate(&self.current.file, FallocateFlags::empty(), self.offset, bytes)
         {
             return Err(error.into());
         }
-        if !self.fills || bytes > SMALL_BYTES {
+        if !self.zero_fills || bytes > SMALL_RECORD_BYTES {
             self.current.zeros_until = self.current.zeros_until.max(end);
             return Ok(());
         }
@@ -235,31 +235,31 @@ impl WriteAheadLog {
     }
 
     /// Whether the disk has room for a small record.
-    pub(crate) fn has_room(&mut self) -> bool {
-        self.make_room(SMALL_BYTES).is_ok()
+    pub(crate) fn has_space(&mut self) -> bool {
+        self.allocate(SMALL_RECORD_BYTES).is_ok()
     }
 
     /// Makes sure that a record is not found of which only a part could be written.
-    fn take_back(&self) -> io::Result<()> {
-        self.current.file.write_all_at(&[0; HEADER_BYTES], self.at)?;
+    fn erase_partial_record(&self) -> io::Result<()> {
+        self.current.file.write_all_at(&[0; HEADER_BYTES], self.offset)?;
         self.current.file.sync_data()
     }
 
     fn write<'a>(
         &mut self,
-        header: &Header,
-        heads: &[u8],
+        header: &RecordHeader,
+        entry_headers: &[u8],
         values: impl Iterator<Item = &'a Bytes>,
     ) -> io::Result<()> {
-        let (file, mut at) = (&self.current.file, self.at);
+        let (file, mut offset) = (&self.current.file, self.offset);
         let mut flush = |bytes: &[u8]| {
-            file.write_all_at(bytes, at)?;
-            at += bytes.len() as u64;
+            file.write_all_at(bytes, offset)?;
+            offset += bytes.len() as u64;
             io::Result::Ok(())
         };
         self.buffer.clear();
-        self.buffer.extend_from_slice(&header.encode(self.current.name.seed(self.at)));
-        for part in std::iter::once(heads).chain(values.map(|value| &value[..])) {
+        self.buffer.extend_from_slice(&header.encode(self.current.name.seed(self.offset)));
+        for part in std::iter::once(entry_headers).chain(values.map(|value| &value[..])) {
             if part.len() <= COPIED_BYTES_MAX {
                 self.buffer.extend_from_slice(part);
             }
@@ -271,7 +271,7 @@ impl WriteAheadLog {
                 flush(part)?;
             }
         }
-        let written = HEADER_BYTES as u64 + u64::from(header.heads_len) + header.values_len;
+        let written = HEADER_BYTES as u64 + u64::from(header.entry_headers_len) + header.values_len;
         self.buffer.extend((written..header.record_bytes()).map(|_| 0));
         flush(&self.buffer)?;
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
@@ -280,9 +280,9 @@ impl WriteAheadLog {
 
     /// Deletes segments with nothing but records up to this one, unless they are kept for those who follow the changes.
     /// These give way where the disk is missing room.
-    pub fn purge(&mut self, number: u64, kept: &ChangesKept, missing_bytes: u64) {
-        self.ahead.delete(self.closed.purge(number, kept, missing_bytes));
-        self.note_size();
+    pub fn purge(&mut self, number: u64, retention: &ChangeRetention, missing_bytes: u64) {
+        self.preallocator.delete(self.closed.purge(number, retention, missing_bytes));
+        self.update_size_stats();
     }
 
     /// Its closed segments, oldest first.
@@ -291,12 +291,12 @@ impl WriteAheadLog {
     }
 
     /// Its figures, which can be read while it is held.
-    pub fn figures(&self) -> Arc<LogFigures> {
-        Arc::clone(&self.figures)
+    pub fn stats(&self) -> Arc<LogStats> {
+        Arc::clone(&self.stats)
     }
 
-    fn note_size(&self) {
-        self.figures.note_size(self.closed.bytes() + self.at, self.closed.oldest());
+    fn update_size_stats(&self) {
+        self.stats.record_size(self.closed.bytes() + self.offset, self.closed.oldest());
     }
 }
 

@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    record::{HEADER_BYTES, Header, RecordId},
-    segment::{FIRST_RECORD, Name},
+    record::{HEADER_BYTES, RecordHeader, RecordId},
+    segment::{FIRST_RECORD, SegmentName},
 };
 use crate::mapped;
 
@@ -20,7 +20,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub struct Record {
     pub id: RecordId,
     pub predecessor_run: u64,
-    pub heads: Bytes,
+    pub entry_headers: Bytes,
     /// Empty where they were left out.
     pub values: Bytes,
     pub values_len: u64,
@@ -28,62 +28,63 @@ pub struct Record {
 
 /// Why there is no record at a place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum RecordError {
     /// The file ends, or has zeros for a header.
     #[error("there is no record")]
-    Nothing,
+    NoRecord,
     #[error("the header of a record is damaged")]
-    Header,
+    CorruptHeader,
     #[error("a record goes on past the end of the file")]
-    Short,
+    Truncated,
     #[error("a record does not have the checksum that it was written with")]
-    Checksum,
+    ChecksumMismatch,
 }
 
 pub(super) struct SegmentReader {
-    name: Name,
+    name: SegmentName,
     file: BufReader<File>,
     length: u64,
     /// Where the next record begins, if there is one.
-    at: u64,
+    offset: u64,
 }
 
 impl SegmentReader {
-    pub(super) fn open(name: &Name) -> io::Result<Self> {
+    pub(super) fn open(name: &SegmentName) -> io::Result<Self> {
         Self::open_at(name, FIRST_RECORD)
     }
 
-    pub(super) fn open_at(name: &Name, at: u64) -> io::Result<Self> {
+    pub(super) fn open_at(name: &SegmentName, offset: u64) -> io::Result<Self> {
         let mut file = File::open(&name.path)?;
         let length = file.metadata()?.len();
         // Whoever names a place behind the end finds nothing there.
-        let at = at.min(length);
-        file.seek(SeekFrom::Start(at))?;
+        let offset = offset.min(length);
+        file.seek(SeekFrom::Start(offset))?;
         Ok(Self {
             name: name.clone(),
             file: BufReader::with_capacity(BUFFER_BYTES, file),
             length,
-            at,
+            offset,
         })
     }
 
     /// Where the record that comes next begins.
-    pub(super) const fn at(&self) -> u64 {
-        self.at
+    pub(super) const fn offset(&self) -> u64 {
+        self.offset
     }
 
     /// The next record. After a fault there is none that this reader finds.
-    pub(super) fn next(&mut self) -> io::Result<Result<Record, Fault>> {
+    pub(super) fn next(&mut self) -> io::Result<Result<Record, RecordError>> {
         self.next_with(&mut |_| true)
     }
 
     /// Goes to a place where a record begins, or would, unless there was a fault. What is in memory is not read again.
-    pub(super) fn go_to(&mut self, at: u64) -> io::Result<()> {
-        let at = at.min(self.length);
+    pub(super) fn seek(&mut self, offset: u64) -> io::Result<()> {
+        let offset = offset.min(self.length);
         self.file.seek_relative(
-            i64::try_from(i128::from(at) - i128::from(self.at)).map_err(io::Error::other)?,
+            i64::try_from(i128::from(offset) - i128::from(self.offset))
+                .map_err(io::Error::other)?,
         )?;
-        self.at = at;
+        self.offset = offset;
         Ok(())
     }
 
@@ -91,55 +92,58 @@ impl SegmentReader {
     pub(super) fn next_with(
         &mut self,
         wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Result<Record, Fault>> {
+    ) -> io::Result<Result<Record, RecordError>> {
         let header = match self.header()? {
             Ok(header) => header,
-            Err(fault) => return Ok(Err(fault)),
+            Err(error) => return Ok(Err(error)),
         };
-        let end = self.at.saturating_add(header.record_bytes());
+        let end = self.offset.saturating_add(header.record_bytes());
         if end > self.length {
-            return Ok(Err(Fault::Short));
+            return Ok(Err(RecordError::Truncated));
         }
-        let heads = self.part(u64::from(header.heads_len))?;
-        let Header { id, predecessor_run, values_len, .. } = header;
-        let mut record = Record { id, predecessor_run, heads, values: Bytes::new(), values_len };
-        if crc32c::crc32c(&record.heads) != header.heads_sum {
-            return Ok(Err(Fault::Checksum));
+        let entry_headers = self.read_part(u64::from(header.entry_headers_len))?;
+        let RecordHeader { id, predecessor_run, values_len, .. } = header;
+        let mut record =
+            Record { id, predecessor_run, entry_headers, values: Bytes::new(), values_len };
+        if crc32c::crc32c(&record.entry_headers) != header.entry_headers_checksum {
+            return Ok(Err(RecordError::ChecksumMismatch));
         }
         if wants_values(&record) {
-            record.values = self.part(values_len)?;
-            if crc32c::crc32c(&record.values) != header.values_sum {
-                return Ok(Err(Fault::Checksum));
+            record.values = self.read_part(values_len)?;
+            if crc32c::crc32c(&record.values) != header.values_checksum {
+                return Ok(Err(RecordError::ChecksumMismatch));
             }
         }
-        let read = self.at + (HEADER_BYTES + record.heads.len() + record.values.len()) as u64;
+        let read =
+            self.offset + (HEADER_BYTES + record.entry_headers.len() + record.values.len()) as u64;
         self.file.seek_relative(i64::try_from(end - read).map_err(io::Error::other)?)?;
-        self.at = end;
+        self.offset = end;
         Ok(Ok(record))
     }
 
-    fn part(&mut self, length: u64) -> io::Result<Bytes> {
+    fn read_part(&mut self, length: u64) -> io::Result<Bytes> {
         mapped::read(usize::try_from(length).map_err(io::Error::other)?, &mut self.file)
     }
 
-    fn header(&mut self) -> io::Result<Result<Header, Fault>> {
+    fn header(&mut self) -> io::Result<Result<RecordHeader, RecordError>> {
         let mut bytes = [0; HEADER_BYTES];
-        let left = usize::try_from(self.length.saturating_sub(self.at)).unwrap_or(usize::MAX);
-        let there = bytes.len().min(left);
-        self.file.read_exact(bytes.get_mut(..there).unwrap_or_default())?;
+        let left = usize::try_from(self.length.saturating_sub(self.offset)).unwrap_or(usize::MAX);
+        let available = bytes.len().min(left);
+        self.file.read_exact(bytes.get_mut(..available).unwrap_or_default())?;
         if bytes == [0; HEADER_BYTES] {
-            return Ok(Err(Fault::Nothing));
+            return Ok(Err(RecordError::NoRecord));
         }
-        Ok(Header::decode(&bytes, self.name.seed(self.at)).ok_or(Fault::Header))
+        Ok(RecordHeader::decode(&bytes, self.name.seed(self.offset))
+            .ok_or(RecordError::CorruptHeader))
     }
 }
 
 /// The number of a segment's first record, if it has one that can be read.
-pub(super) fn first_number(name: &Name) -> io::Result<Option<u64>> {
+pub(super) fn first_number(name: &SegmentName) -> io::Result<Option<u64>> {
     Ok(first_header(name)?.map(|header| header.id.number))
 }
 
 /// The header of a segment's first record, if it has one that can be read.
-pub(super) fn first_header(name: &Name) -> io::Result<Option<Header>> {
+pub(super) fn first_header(name: &SegmentName) -> io::Result<Option<RecordHeader>> {
     Ok(SegmentReader::open(name)?.header()?.ok())
 }

@@ -18,25 +18,25 @@ pub(super) const HEADER_BYTES: usize = 48;
 pub(super) const ALIGNMENT: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct RecordHeader {
     pub(super) id: RecordId,
     pub(super) predecessor_run: u64,
-    pub(super) heads_len: u32,
-    pub(super) heads_sum: u32,
+    pub(super) entry_headers_len: u32,
+    pub(super) entry_headers_checksum: u32,
     pub(super) values_len: u64,
-    pub(super) values_sum: u32,
+    pub(super) values_checksum: u32,
 }
 
-impl Header {
+impl RecordHeader {
     pub(super) fn encode(&self, seed: u32) -> [u8; HEADER_BYTES] {
         let fields = [
-            &self.heads_len.to_le_bytes()[..],
+            &self.entry_headers_len.to_le_bytes()[..],
             &self.values_len.to_le_bytes(),
             &self.id.number.to_le_bytes(),
-            &self.id.run.to_le_bytes(),
+            &self.id.incarnation.to_le_bytes(),
             &self.predecessor_run.to_le_bytes(),
-            &self.heads_sum.to_le_bytes(),
-            &self.values_sum.to_le_bytes(),
+            &self.entry_headers_checksum.to_le_bytes(),
+            &self.values_checksum.to_le_bytes(),
         ];
         let mut out = [0; HEADER_BYTES];
         let (sum, rest) = out.split_at_mut(4);
@@ -53,21 +53,21 @@ impl Header {
         }
         let rest = &mut rest;
         Some(Self {
-            heads_len: u32::from_le_bytes(take(rest)?),
+            entry_headers_len: u32::from_le_bytes(take(rest)?),
             values_len: u64::from_le_bytes(take(rest)?),
             id: RecordId {
                 number: u64::from_le_bytes(take(rest)?),
-                run: u64::from_le_bytes(take(rest)?),
+                incarnation: u64::from_le_bytes(take(rest)?),
             },
             predecessor_run: u64::from_le_bytes(take(rest)?),
-            heads_sum: u32::from_le_bytes(take(rest)?),
-            values_sum: u32::from_le_bytes(take(rest)?),
+            entry_headers_checksum: u32::from_le_bytes(take(rest)?),
+            values_checksum: u32::from_le_bytes(take(rest)?),
         })
     }
 
     /// What the record takes in a segment.
     pub(super) const fn record_bytes(&self) -> u64 {
-        (HEADER_BYTES as u64 + self.heads_len as u64)
+        (HEADER_BYTES as u64 + self.entry_headers_len as u64)
             .saturating_add(self.values_len)
             .saturating_add(ALIGNMENT - 1)
             / ALIGNMENT
@@ -86,24 +86,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_is_read_at_its_own_place_alone() {
-        let id = RecordId { number: 7, run: u64::MAX };
-        let header = Header {
+    fn header_is_valid_only_intact_and_at_its_original_location() {
+        let id = RecordId { number: 7, incarnation: u64::MAX };
+        let header = RecordHeader {
             id,
             predecessor_run: 3,
-            heads_len: 5,
-            heads_sum: 9,
+            entry_headers_len: 5,
+            entry_headers_checksum: 9,
             values_len: 12,
-            values_sum: 1,
+            values_checksum: 1,
         };
         let bytes = header.encode(77);
-        assert_eq!(Header::decode(&bytes, 77), Some(header));
-        assert_eq!(Header::decode(&bytes, 78), None, "a copy elsewhere, such as in a value");
+        assert_eq!(RecordHeader::decode(&bytes, 77), Some(header));
+        assert_eq!(RecordHeader::decode(&bytes, 78), None, "a copy elsewhere, such as in a value");
         assert_eq!(header.record_bytes(), 72);
-        for place in 0..HEADER_BYTES {
+        for index in 0..HEADER_BYTES {
             let mut bytes = bytes;
-            bytes[place] ^= 0x40;
-            assert_eq!(Header::decode(&bytes, 77), None, "byte {place} was flipped");
+            bytes[index] ^= 0x40;
+            assert_eq!(RecordHeader::decode(&bytes, 77), None, "byte {index} was flipped");
         }
     }
 }

@@ -18,9 +18,9 @@ use bytes::Bytes;
 use kvstore_storage::create_private_dir;
 
 use super::{
-    reader::{Fault, Record, SegmentReader, first_header, first_number},
-    record::{ALIGNMENT, HEADER_BYTES, Header, RecordId},
-    segment::{self, FIRST_RECORD, Name},
+    reader::{Record, RecordError, SegmentReader, first_header, first_number},
+    record::{ALIGNMENT, HEADER_BYTES, RecordHeader, RecordId},
+    segment::{self, FIRST_RECORD, SegmentName},
 };
 
 /// What the log holds beyond a state.
@@ -30,19 +30,19 @@ pub struct Recovery {
     applied: RecordId,
     /// The last whole record in its order; that of the state where the log has no later one.
     last: RecordId,
-    last_heads: Option<Bytes>,
+    last_entry_headers: Option<Bytes>,
     /// Segments with records in their order, oldest first.
-    segments: Vec<Segment>,
+    segments: Vec<RecoveredSegment>,
     /// Segments that hold nothing.
-    unused: Vec<Name>,
-    damage: Option<Damage>,
+    unused: Vec<SegmentName>,
+    corruption: Option<CorruptTail>,
     /// The number that a new segment gets.
     next_segment: u64,
 }
 
 #[derive(Debug)]
-struct Segment {
-    name: Name,
+struct RecoveredSegment {
+    name: SegmentName,
     /// Where the first record begins that the state does not have, if there is one.
     replayed_from: Option<u64>,
     /// Where its last record begins and ends.
@@ -52,21 +52,21 @@ struct Segment {
 
 /// The place from which on nothing was read.
 #[derive(Debug, Clone)]
-pub struct Damage {
+pub struct CorruptTail {
     pub(crate) file: PathBuf,
     pub(crate) offset: u64,
     /// Up to the last byte that is not zero.
     pub(crate) bytes: u64,
     pub(crate) reason: String,
     /// Whether records follow, so that what is damaged was acknowledged.
-    pub is_followed: bool,
+    pub has_later_records: bool,
     /// Segments after it.
-    later: Vec<Name>,
+    later: Vec<SegmentName>,
 }
 
-impl std::fmt::Display for Damage {
+impl std::fmt::Display for CorruptTail {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let after = if self.is_followed { ", and records follow it" } else { "" };
+        let after = if self.has_later_records { ", and records follow it" } else { "" };
         write!(f, "{} from offset {} on: {}{after}", self.file.display(), self.offset, self.reason)
     }
 }
@@ -89,18 +89,18 @@ impl Recovery {
         let mut recovery = Self {
             applied,
             last: applied,
-            last_heads: None,
+            last_entry_headers: None,
             segments,
             unused,
-            damage: None,
+            corruption: None,
             next_segment,
         };
         for name in names.drain(from..) {
-            match &mut recovery.damage {
+            match &mut recovery.corruption {
                 None => recovery.read_segment(name)?,
-                Some(damage) => {
-                    damage.is_followed |= first_number(&name)?.is_some();
-                    damage.later.push(name);
+                Some(corruption) => {
+                    corruption.has_later_records |= first_number(&name)?.is_some();
+                    corruption.later.push(name);
                 }
             }
         }
@@ -112,70 +112,79 @@ impl Recovery {
         let mut headers = segment::list(dir, store)?
             .into_iter()
             .filter_map(|name| first_header(&name).transpose());
-        let before = |first: Header| RecordId {
+        let before = |first: RecordHeader| RecordId {
             number: first.id.number.saturating_sub(1),
-            run: first.predecessor_run,
+            incarnation: first.predecessor_run,
         };
         Self::read(dir, store, headers.next().transpose()?.map(before).unwrap_or_default())
     }
 
-    fn read_segment(&mut self, name: Name) -> io::Result<()> {
+    fn read_segment(&mut self, name: SegmentName) -> io::Result<()> {
         let mut reader = SegmentReader::open(&name)?;
         let (mut last, mut replayed_from, mut seen) = (None, None, 0);
-        let (offset, gap, fault) = loop {
-            let at = reader.at();
-            match reader.next()?.map(|record| (record.id.number, self.take(record))) {
+        let (offset, gap, error) = loop {
+            let at = reader.offset();
+            match reader.next()?.map(|record| (record.id.number, self.accept_record(record))) {
                 Ok((number, Ok(()))) => {
                     (last, seen) = (Some(at), number);
                     if number > self.applied.number {
                         replayed_from.get_or_insert(at);
                     }
                 }
-                Ok((_, Err(gap))) => break (at, Some(gap), Fault::Nothing),
-                Err(fault) => match self.after_needless(&name, at, seen)? {
+                Ok((_, Err(gap))) => break (at, Some(gap), RecordError::NoRecord),
+                Err(error) => match self.skip_applied_corruption(&name, at, seen)? {
                     Some(next) => reader = SegmentReader::open_at(&name, next)?,
-                    None => break (at, None, fault),
+                    None => break (at, None, error),
                 },
             }
         };
         // What is not a header passes for one by chance; then its number is anything.
-        let after = After::look(
+        let scan = TailScan::search(
             &name,
             offset,
             self.last.number.saturating_add(1)..self.last.number.saturating_add(1 << 32),
         )?;
-        let bytes = after.written_until - offset;
+        let bytes = scan.written_until - offset;
         if bytes > 0 {
-            let foreign = if last.is_none() { foreign(&name)? } else { None };
-            let is_followed = after.next_record.is_some() || gap.is_some() || foreign.is_some();
-            let reason = gap.or(foreign).unwrap_or_else(|| fault.to_string());
-            self.damage = Some(Damage {
+            let header_problem = if last.is_none() { segment_header_problem(&name)? } else { None };
+            let has_later_records =
+                scan.next_record.is_some() || gap.is_some() || header_problem.is_some();
+            let reason = gap.or(header_problem).unwrap_or_else(|| error.to_string());
+            self.corruption = Some(CorruptTail {
                 file: name.path.clone(),
                 offset,
                 bytes,
                 reason,
-                is_followed,
+                has_later_records,
                 later: Vec::new(),
             });
         }
         match last {
-            Some(last) => self.segments.push(Segment { name, replayed_from, last, end: offset }),
+            Some(last) => {
+                self.segments.push(RecoveredSegment { name, replayed_from, last, end: offset })
+            }
             None => self.unused.push(name),
         }
         Ok(())
     }
 
     /// Where a record begins behind damage that the state has, or that is the first one that it lacks. `seen`: the last record before the damage.
-    fn after_needless(&self, name: &Name, from: u64, seen: u64) -> io::Result<Option<u64>> {
+    fn skip_applied_corruption(
+        &self,
+        name: &SegmentName,
+        from: u64,
+        seen: u64,
+    ) -> io::Result<Option<u64>> {
         if seen >= self.applied.number {
             return Ok(None);
         }
-        Ok(After::look(name, from, seen + 1..self.applied.number.saturating_add(2))?.next_record)
+        Ok(TailScan::search(name, from, seen + 1..self.applied.number.saturating_add(2))?
+            .next_record)
     }
 
     /// Takes the next record, if it is the successor of the last one.
-    fn take(&mut self, record: Record) -> Result<(), String> {
-        let Record { id, predecessor_run, heads, .. } = record;
+    fn accept_record(&mut self, record: Record) -> Result<(), String> {
+        let Record { id, predecessor_run, entry_headers: heads, .. } = record;
         if id.number < self.applied.number || id == self.applied {
             return Ok(());
         }
@@ -185,24 +194,24 @@ impl Recovery {
                 id.number, self.last.number
             ));
         }
-        if predecessor_run != self.last.run {
+        if predecessor_run != self.last.incarnation {
             return Err(format!(
                 "record {} does not go on from the record before it: a log file was replaced",
                 id.number
             ));
         }
-        (self.last, self.last_heads) = (id, Some(heads));
+        (self.last, self.last_entry_headers) = (id, Some(heads));
         Ok(())
     }
 
     /// The last record, and its heads if the state does not have it.
     pub fn last(&self) -> (RecordId, Option<&Bytes>) {
-        (self.last, self.last_heads.as_ref())
+        (self.last, self.last_entry_headers.as_ref())
     }
 
     /// From where on nothing could be read, if there is such a place.
-    pub const fn damage(&self) -> Option<&Damage> {
-        self.damage.as_ref()
+    pub const fn corruption(&self) -> Option<&CorruptTail> {
+        self.corruption.as_ref()
     }
 
     pub(super) const fn next_segment(&self) -> u64 {
@@ -212,16 +221,16 @@ impl Recovery {
     /// Gives every record that the state does not have, in order.
     pub(crate) fn replay<E: From<io::Error>>(
         &self,
-        mut take: impl FnMut(Record) -> Result<(), E>,
+        mut apply: impl FnMut(Record) -> Result<(), E>,
     ) -> Result<(), E> {
         for segment in &self.segments {
             let Some(from) = segment.replayed_from else { continue };
             let mut reader = SegmentReader::open_at(&segment.name, from)?;
-            while reader.at() < segment.end {
-                take(
+            while reader.offset() < segment.end {
+                apply(
                     reader
                         .next()?
-                        .map_err(|fault| io::Error::new(io::ErrorKind::InvalidData, fault))?,
+                        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?,
                 )?;
             }
         }
@@ -229,12 +238,18 @@ impl Recovery {
     }
 
     /// Makes the log end with its last whole record, on disk. What lies behind it is set aside; says where.
-    pub fn cut(&self, set_aside: &Path) -> io::Result<Option<PathBuf>> {
-        let kept = self.damage.as_ref().map(|damage| keep(damage, set_aside)).transpose()?;
+    pub fn truncate(&self, quarantine_dir: &Path) -> io::Result<Option<PathBuf>> {
+        let quarantined = self
+            .corruption
+            .as_ref()
+            .map(|corruption| quarantine(corruption, quarantine_dir))
+            .transpose()?;
         for name in &self.unused {
             fs::remove_file(&name.path)?;
         }
-        let Some(Segment { name, last, end, .. }) = self.segments.last() else { return Ok(kept) };
+        let Some(RecoveredSegment { name, last, end, .. }) = self.segments.last() else {
+            return Ok(quarantined);
+        };
         let file = OpenOptions::new().read(true).write(true).open(&name.path)?;
         file.set_len(*end)?;
         // What a killed process had not synced is in the page cache alone, and after a sync that failed another one proves nothing: the record
@@ -244,43 +259,43 @@ impl Recovery {
         file.write_all_at(&record, *last)?;
         file.sync_all()?;
         segment::sync_parent(&name.path)?;
-        Ok(kept)
+        Ok(quarantined)
     }
 }
 
 /// Copies what can't be read, and moves the segments after it.
-fn keep(damage: &Damage, set_aside: &Path) -> io::Result<PathBuf> {
-    create_private_dir(set_aside)?;
+fn quarantine(corruption: &CorruptTail, quarantine_dir: &Path) -> io::Result<PathBuf> {
+    create_private_dir(quarantine_dir)?;
     let target = |path: &Path, offset| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let free = |number: &u32| {
-            let path = set_aside.join(format!("{name}-from-{offset}-{number}"));
+            let path = quarantine_dir.join(format!("{name}-from-{offset}-{number}"));
             (!path.exists()).then_some(path)
         };
         (1_u32..).find_map(|number| free(&number)).unwrap_or_default()
     };
-    let kept = target(&damage.file, damage.offset);
-    let mut from = File::open(&damage.file)?;
-    from.seek(SeekFrom::Start(damage.offset))?;
-    let mut to = File::create_new(&kept)?;
-    io::copy(&mut from.take(damage.bytes), &mut to)?;
+    let quarantined = target(&corruption.file, corruption.offset);
+    let mut from = File::open(&corruption.file)?;
+    from.seek(SeekFrom::Start(corruption.offset))?;
+    let mut to = File::create_new(&quarantined)?;
+    io::copy(&mut from.take(corruption.bytes), &mut to)?;
     to.sync_all()?;
-    for name in &damage.later {
+    for name in &corruption.later {
         let path = &name.path;
         // One that was prepared and never used holds nothing but zeros.
-        let is_empty = After::look(name, FIRST_RECORD, 0..0)?.written_until == FIRST_RECORD;
+        let is_empty = TailScan::search(name, FIRST_RECORD, 0..0)?.written_until == FIRST_RECORD;
         if is_empty { fs::remove_file(path)? } else { fs::rename(path, target(path, 0))? }
     }
-    segment::sync_parent(&kept)?;
-    segment::sync_parent(&damage.file)?;
-    Ok(kept)
+    segment::sync_parent(&quarantined)?;
+    segment::sync_parent(&corruption.file)?;
+    Ok(quarantined)
 }
 
 /// Why a segment without a first record is not this store's, if it is another's.
-fn foreign(name: &Name) -> io::Result<Option<String>> {
+fn segment_header_problem(name: &SegmentName) -> io::Result<Option<String>> {
     let mut header = Vec::new();
     File::open(&name.path)?.take(FIRST_RECORD).read_to_end(&mut header)?;
-    Ok(name.fault(&header).filter(|_| header.iter().any(|byte| *byte != 0)))
+    Ok(name.header_problem(&header).filter(|_| header.iter().any(|byte| *byte != 0)))
 }
 
 /// The length without the zeros at the end. They are compared in pieces, since a start waits for it.
@@ -295,43 +310,46 @@ pub(super) fn written_len(bytes: &[u8]) -> usize {
 }
 
 /// What lies behind a place at which no record could be read.
-struct After {
+struct TailScan {
     written_until: u64,
     /// Where the next header of a record begins.
     next_record: Option<u64>,
 }
 
-impl After {
+impl TailScan {
     /// Looks for the header of a record with one of these numbers.
-    fn look(name: &Name, from: u64, numbers: Range<u64>) -> io::Result<Self> {
-        const PIECE: u64 = 1 << 20;
+    fn search(name: &SegmentName, from: u64, numbers: Range<u64>) -> io::Result<Self> {
+        const CHUNK_BYTES: u64 = 1 << 20;
         let mut file = File::open(&name.path)?;
-        let mut after = Self { written_until: from, next_record: None };
-        let mut piece = Vec::new();
-        for at in (from..file.metadata()?.len()).step_by(PIECE as usize) {
-            piece.clear();
+        let mut scan = Self { written_until: from, next_record: None };
+        let mut chunk = Vec::new();
+        for at in (from..file.metadata()?.len()).step_by(CHUNK_BYTES as usize) {
+            chunk.clear();
             file.seek(SeekFrom::Start(at))?;
             // Pieces overlap by a header.
-            file.by_ref().take(PIECE + HEADER_BYTES as u64).read_to_end(&mut piece)?;
-            let written = written_len(&piece);
+            file.by_ref().take(CHUNK_BYTES + HEADER_BYTES as u64).read_to_end(&mut chunk)?;
+            let written = written_len(&chunk);
             if written == 0 {
                 continue;
             }
-            after.written_until = at + written as u64;
-            let header_at = |place: usize| {
-                Header::decode(piece.get(place..)?.first_chunk()?, name.seed(at + place as u64))
+            scan.written_until = at + written as u64;
+            let header_at = |index: usize| {
+                RecordHeader::decode(
+                    chunk.get(index..)?.first_chunk()?,
+                    name.seed(at + index as u64),
+                )
             };
-            if after.next_record.is_none() && !numbers.is_empty() {
+            if scan.next_record.is_none() && !numbers.is_empty() {
                 // The header that was tried already may be sound, and the rest of its record damaged.
-                let mut places = (0..piece.len())
+                let mut indexes = (0..chunk.len())
                     .step_by(ALIGNMENT as usize)
-                    .filter(|place| at + *place as u64 > from);
-                let found = places.find(|place| {
-                    header_at(*place).is_some_and(|header| numbers.contains(&header.id.number))
+                    .filter(|index| at + *index as u64 > from);
+                let found = indexes.find(|index| {
+                    header_at(*index).is_some_and(|header| numbers.contains(&header.id.number))
                 });
-                after.next_record = found.map(|place| at + place as u64);
+                scan.next_record = found.map(|index| at + index as u64);
             }
         }
-        Ok(after)
+        Ok(scan)
     }
 }

@@ -24,34 +24,34 @@ pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 pub(super) const FIRST_RECORD: u64 = 64;
 const FORMAT: &[u8; 8] = b"kvslog 1";
 const HEADER_BYTES: usize = 64;
-const SUMMED_BYTES: usize = 48;
+const CHECKSUMMED_BYTES: usize = 48;
 const IDENTITY_BYTES: usize = 32;
 
 /// What a segment is called, and whose it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Name {
+pub(super) struct SegmentName {
     pub(super) path: PathBuf,
     pub(super) number: u64,
     /// The checksum of the file's header, by which a record knows its file.
-    sum: u32,
+    checksum: u32,
 }
 
-impl Name {
+impl SegmentName {
     pub(super) fn new(dir: &Path, store: &str, number: u64) -> Self {
-        let sum = crc32c::crc32c(&summed(store, number));
-        Self { path: dir.join(format!("{number:010}.log")), number, sum }
+        let checksum = crc32c::crc32c(&checksummed_header(store, number));
+        Self { path: dir.join(format!("{number:010}.log")), number, checksum }
     }
 
     /// What checksums of a record at this offset begin with: a copy of the record anywhere else, such as in a value, is not taken for one.
     pub(super) fn seed(&self, offset: u64) -> u32 {
-        crc32c::crc32c_append(self.sum, &offset.to_le_bytes())
+        crc32c::crc32c_append(self.checksum, &offset.to_le_bytes())
     }
 
     /// Makes the file, which must not exist. It is there after a power loss too.
     pub(super) fn create(&self, store: &str) -> io::Result<File> {
         let file = OpenOptions::new().create_new(true).write(true).open(&self.path)?;
-        let mut header = summed(store, self.number).to_vec();
-        header.extend_from_slice(&self.sum.to_le_bytes());
+        let mut header = checksummed_header(store, self.number).to_vec();
+        header.extend_from_slice(&self.checksum.to_le_bytes());
         header.resize(HEADER_BYTES, 0);
         let written = file
             .write_all_at(&header, 0)
@@ -66,15 +66,21 @@ impl Name {
     }
 
     /// Why the file is not this segment, if it is not. One without any header was never used.
-    pub(super) fn fault(&self, header: &[u8]) -> Option<String> {
-        let (summed, sum) = header.split_at_checked(SUMMED_BYTES)?;
-        if sum.starts_with(&self.sum.to_le_bytes()) && crc32c::crc32c(summed) == self.sum {
+    pub(super) fn header_problem(&self, header: &[u8]) -> Option<String> {
+        let (checksummed_header, checksum) = header.split_at_checked(CHECKSUMMED_BYTES)?;
+        if checksum.starts_with(&self.checksum.to_le_bytes())
+            && crc32c::crc32c(checksummed_header) == self.checksum
+        {
             return None;
         }
         Some(
-            match summed.strip_prefix(FORMAT).and_then(|rest| rest.split_at_checked(IDENTITY_BYTES))
+            match checksummed_header
+                .strip_prefix(FORMAT)
+                .and_then(|rest| rest.split_at_checked(IDENTITY_BYTES))
             {
-                Some((store, _)) if sum.starts_with(&crc32c::crc32c(summed).to_le_bytes()) => {
+                Some((store, _))
+                    if checksum.starts_with(&crc32c::crc32c(checksummed_header).to_le_bytes()) =>
+                {
                     let store = String::from_utf8_lossy(store);
                     format!(
                         "it is a log file of the store {}, or had another name",
@@ -87,8 +93,8 @@ impl Name {
     }
 }
 
-fn summed(store: &str, number: u64) -> [u8; SUMMED_BYTES] {
-    let mut out = [0; SUMMED_BYTES];
+fn checksummed_header(store: &str, number: u64) -> [u8; CHECKSUMMED_BYTES] {
+    let mut out = [0; CHECKSUMMED_BYTES];
     let identity = store.bytes().chain(std::iter::repeat(0)).take(IDENTITY_BYTES);
     let bytes = FORMAT.iter().copied().chain(identity).chain(number.to_le_bytes());
     out.iter_mut().zip(bytes).for_each(|(slot, byte)| *slot = byte);
@@ -96,7 +102,7 @@ fn summed(store: &str, number: u64) -> [u8; SUMMED_BYTES] {
 }
 
 /// The segments in a directory, in their order.
-pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<Name>> {
+pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<SegmentName>> {
     let files = match fs::read_dir(dir) {
         Ok(files) => files,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -104,15 +110,15 @@ pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<Name>> {
     };
     let mut segments = Vec::new();
     for file in files {
-        if let Some(number) = number_of(&file?.path()) {
-            segments.push(Name::new(dir, store, number));
+        if let Some(number) = segment_number(&file?.path()) {
+            segments.push(SegmentName::new(dir, store, number));
         }
     }
     segments.sort_by_key(|segment| segment.number);
     Ok(segments)
 }
 
-fn number_of(path: &Path) -> Option<u64> {
+fn segment_number(path: &Path) -> Option<u64> {
     let digits = path.file_name()?.to_str()?.strip_suffix(".log")?;
     let is_number = digits.len() >= 10 && digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse().ok())?

@@ -2,13 +2,13 @@
 
 use kvstore_types::Key;
 
-use super::Check;
+use super::IntegrityCheck;
 use crate::{
-    rocksdb::families::ENTRIES,
-    tables::layout::{Placement, Record},
+    rocksdb::column_families::ENTRIES,
+    storage_engine::layout::{EntryRecord, Placement},
 };
 
-impl Check<'_> {
+impl IntegrityCheck<'_> {
     pub(super) fn entries(&mut self) {
         self.walk(ENTRIES, &mut |check, key, stored| check.entry(key, stored));
     }
@@ -17,18 +17,18 @@ impl Check<'_> {
         if let Err(error) = Key::from_stored(key) {
             self.finding(ENTRIES, Some(key), error.to_string());
         }
-        let Record { header, inline, .. } = match Record::decode(stored) {
+        let EntryRecord { header, inline, .. } = match EntryRecord::decode(stored) {
             Ok(record) => record,
             Err(error) => return self.finding(ENTRIES, Some(key), error.to_string()),
         };
         self.check_revision(ENTRIES, key, header.revision);
         let placement = if inline.is_some() { Placement::Inline } else { Placement::OutOfLine };
         if placement != Placement::of(header.value_len) {
-            let what = format!(
+            let message = format!(
                 "its value of {} bytes does not lie where one of that length does",
                 header.value_len
             );
-            self.finding(ENTRIES, Some(key), what);
+            self.finding(ENTRIES, Some(key), message);
         }
         if header.version == 0 {
             self.finding(ENTRIES, Some(key), "it has version 0; versions begin at 1");
@@ -44,12 +44,12 @@ impl Check<'_> {
             let expires = header
                 .expires_at
                 .map_or(String::new(), |at| format!(", expires at {}", at.as_micros()));
-            let what = format!(
+            let message = format!(
                 "its times can't be: created at {created}, updated at {updated}{expires}, and the store's last stamp is {last}"
             );
-            self.finding(ENTRIES, Some(key), what);
+            self.finding(ENTRIES, Some(key), message);
         }
-        self.apart += u64::from(placement == Placement::OutOfLine);
+        self.out_of_line += u64::from(placement == Placement::OutOfLine);
         self.expiring += u64::from(header.expires_at.is_some());
     }
 }

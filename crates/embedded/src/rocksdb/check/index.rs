@@ -2,23 +2,25 @@
 
 use kvstore_types::Key;
 
-use super::{Check, Owner, read_options};
+use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
-    rocksdb::families::{ENTRIES, EXPIRY},
-    tables::layout::{Placement, Record, decode_expiry, expiry_key, parse_expiry_key},
+    rocksdb::column_families::{ENTRIES, EXPIRY},
+    storage_engine::layout::{EntryRecord, Placement, decode_expiry, expiry_key, parse_expiry_key},
 };
 
-impl Check<'_> {
+impl IntegrityCheck<'_> {
     pub(super) fn expiry(&mut self) {
-        let mut owned = 0;
-        self.walk(EXPIRY, &mut |check, key, value| owned += u64::from(check.indexed(key, value)));
-        if owned < self.expiring {
-            self.walk_again(ENTRIES, &mut |check, key, stored| check.is_indexed(key, stored));
+        let mut matched = 0;
+        self.walk(EXPIRY, &mut |check, key, value| {
+            matched += u64::from(check.check_index_record(key, value))
+        });
+        if matched < self.expiring {
+            self.walk_again(ENTRIES, &mut |check, key, stored| check.check_is_indexed(key, stored));
         }
     }
 
     /// Whether the record names an entry as it is.
-    fn indexed(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
+    fn check_index_record(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
         let (at, revision, key) = match parse_expiry_key(stored_key) {
             Ok(parsed) => parsed,
             Err(error) => {
@@ -32,13 +34,13 @@ impl Check<'_> {
         };
         let placement = decode_expiry(value);
         if let Err(error) = &placement
-            && !(self.is_of_format_1 && value.is_empty())
+            && !(self.is_format_1 && value.is_empty())
         {
             self.finding(EXPIRY, Some(key.as_bytes()), error.to_string());
         }
-        match self.owner(&key) {
-            Owner::Unknown => false,
-            Owner::Found(header)
+        match self.owning_entry(&key) {
+            OwningEntry::Unreadable => false,
+            OwningEntry::Found(header)
                 if header.revision == revision && header.expires_at == Some(at) =>
             {
                 if placement.is_ok_and(|placement| placement != Placement::of(header.value_len)) {
@@ -50,8 +52,8 @@ impl Check<'_> {
                 }
                 true
             }
-            Owner::Found(header) => {
-                let what = format!(
+            OwningEntry::Found(header) => {
+                let message = format!(
                     "the index has revision {revision}, expiring at {}; the entry has revision {} and {}",
                     at.as_micros(),
                     header.revision,
@@ -60,10 +62,10 @@ impl Check<'_> {
                         at.as_micros()
                     ))
                 );
-                self.finding(EXPIRY, Some(key.as_bytes()), what);
+                self.finding(EXPIRY, Some(key.as_bytes()), message);
                 false
             }
-            Owner::Absent => {
+            OwningEntry::Missing => {
                 self.finding(
                     EXPIRY,
                     Some(key.as_bytes()),
@@ -74,22 +76,25 @@ impl Check<'_> {
         }
     }
 
-    fn is_indexed(&mut self, key: &[u8], stored: &[u8]) {
-        let (Ok(name), Ok(Record { header, .. })) = (Key::from_stored(key), Record::decode(stored))
+    fn check_is_indexed(&mut self, key: &[u8], stored: &[u8]) {
+        let (Ok(name), Ok(EntryRecord { header, .. })) =
+            (Key::from_stored(key), EntryRecord::decode(stored))
         else {
             return;
         };
-        let (Some(at), Some(index)) = (header.expires_at, self.family(EXPIRY)) else { return };
+        let (Some(at), Some(index)) = (header.expires_at, self.column_family(EXPIRY)) else {
+            return;
+        };
         if let Ok(None) = self.db.get_pinned_cf_opt(
             index,
             expiry_key(&name, header.revision, at),
             &read_options(),
         ) {
-            let what = format!(
+            let message = format!(
                 "it expires at {}, and the index by expiry does not name it",
                 at.as_micros()
             );
-            self.finding(ENTRIES, Some(key), what);
+            self.finding(ENTRIES, Some(key), message);
         }
     }
 }

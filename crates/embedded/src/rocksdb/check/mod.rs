@@ -14,18 +14,18 @@ mod walk;
 
 use std::path::Path;
 
-use kvstore_storage::{CheckObserver, CheckProgress, Checked, Finding, OpenError, Position};
+use kvstore_storage::{CheckObserver, CheckProgress, CheckSummary, Finding, OpenError, Position};
 use kvstore_types::{Header, Key, Revision, Timestamp};
 use rocksdb::{ColumnFamily, DB, Options, ReadOptions};
 
 use super::{
-    families::{ENTRIES, FAMILIES, META, property_sum},
+    column_families::{COLUMN_FAMILIES, ENTRIES, META, property_sum},
     format_1,
-    tables::RocksTables,
+    storage::RocksStorage,
 };
 use crate::{
-    clock_discipline::{ClockRecord, SAVED},
-    data_dir::{RAFT, data_directory, format_1_mark},
+    clock_discipline::{CLOCK_METADATA_KEY, ClockRecord},
+    data_dir::{RAFT_DIR, data_directory, format_1_mark},
     durable::{
         database::{stored_meta, stored_tip},
         read_only::ReadOnlyDatabase,
@@ -33,11 +33,11 @@ use crate::{
     limits::CHECK_MEMORY_MB,
     log::{
         commit_record::CommitRecord,
-        wal::{RecordId, mark::Marked},
+        wal::{RecordId, mark::StoredHighWaterMark},
     },
-    tables::{
-        Tables as _,
-        layout::{META_PREFIX, POSITION, Record},
+    storage_engine::{
+        StorageEngine as _,
+        layout::{EntryRecord, META_PREFIX, POSITION_KEY},
     },
 };
 
@@ -53,18 +53,18 @@ pub fn check_embedded(
     root: &Path,
     check_log: CheckLog,
     observer: &mut dyn CheckObserver,
-) -> Result<Checked, OpenError> {
-    let look = data_directory::look(root)?;
-    if let Some(database) = &look.database {
-        if root.join(RAFT).exists() {
+) -> Result<CheckSummary, OpenError> {
+    let view = data_directory::inspect(root)?;
+    if let Some(database) = &view.database {
+        if root.join(RAFT_DIR).exists() {
             let mut checked =
-                check_until(database, &look.identity, None, CHECK_MEMORY_MB, observer);
-            check_cluster_log(root, &look.identity, database, check_log, &mut checked, observer);
+                check_until(database, &view.identity, None, CHECK_MEMORY_MB, observer);
+            check_cluster_log(root, &view.identity, database, check_log, &mut checked, observer);
             return Ok(checked);
         }
-        let marked = Marked::read(root, &look.identity, database);
-        if let Err(reason) = &marked
-            && format_1_mark::acknowledged(database, &look.identity).is_none()
+        let high_water_mark = StoredHighWaterMark::read(root, &view.identity, database);
+        if let Err(reason) = &high_water_mark
+            && format_1_mark::acknowledged_sequence(database, &view.identity).is_none()
         {
             observer.note(format!(
                 "{reason}, so it can't be told whether acknowledged writes are missing at the end"
@@ -72,14 +72,14 @@ pub fn check_embedded(
         }
         return Ok(check_until(
             database,
-            &look.identity,
-            marked.ok().as_ref(),
+            &view.identity,
+            high_water_mark.ok().as_ref(),
             CHECK_MEMORY_MB,
             observer,
         ));
     }
     observer.note("no database was ever opened here, so there is nothing to read".into());
-    Ok(Checked::default())
+    Ok(CheckSummary::default())
 }
 
 /// Checks the log that a node shares with the others of its cluster.
@@ -88,30 +88,34 @@ fn check_cluster_log(
     identity: &str,
     database: &Path,
     check_log: CheckLog,
-    checked: &mut Checked,
+    checked: &mut CheckSummary,
     observer: &mut dyn CheckObserver,
 ) {
     // A database that can't be opened is a finding already.
     let Ok(Ok(tip)) =
-        RocksTables::open_read_only(database, CHECK_MEMORY_MB).map(|tables| stored_tip(&tables))
+        RocksStorage::open_read_only(database, CHECK_MEMORY_MB).map(|storage| stored_tip(&storage))
     else {
         return;
     };
-    match check_log(&root.join(RAFT), identity, tip.record) {
+    match check_log(&root.join(RAFT_DIR), identity, tip.record) {
         Ok(entries) => checked.items += entries,
         Err(error) => {
             checked.findings += 1;
             observer.finding(Finding {
-                place: "the cluster's log".into(),
+                location: "the cluster's log".into(),
                 key: None,
-                what: error.to_string(),
+                description: error.to_string(),
             });
         }
     }
 }
 
 /// The same for a database that lies in this directory, such as a checkpoint, with this much memory in MiB.
-pub fn check_database(path: &Path, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
+pub fn check_database(
+    path: &Path,
+    memory_mb: u64,
+    observer: &mut dyn CheckObserver,
+) -> CheckSummary {
     check_until(path, "", None, memory_mb, observer)
 }
 
@@ -119,13 +123,13 @@ pub fn check_database(path: &Path, memory_mb: u64, observer: &mut dyn CheckObser
 fn check_until(
     path: &Path,
     identity: &str,
-    marked: Option<&Marked>,
+    high_water_mark: Option<&StoredHighWaterMark>,
     memory_mb: u64,
     observer: &mut dyn CheckObserver,
-) -> Checked {
-    let mut checked = Checked::default();
+) -> CheckSummary {
+    let mut checked = CheckSummary::default();
     let opened =
-        ReadOnlyDatabase::<RocksTables>::open(path, identity, memory_mb).and_then(|opened| {
+        ReadOnlyDatabase::<RocksStorage>::open(path, identity, memory_mb).and_then(|opened| {
             let families =
                 DB::list_cf(&Options::default(), path).map_err(super::errors::open_error)?;
             Ok((opened, families))
@@ -134,30 +138,31 @@ fn check_until(
         Ok(opened) => opened,
         Err(error) => {
             checked.findings = 1;
-            let what = format!("it can't be opened, so nothing in it was read: {}", reason(error));
+            let message =
+                format!("it can't be opened, so nothing in it was read: {}", reason(error));
             observer.finding(Finding {
-                place: format!("the database {}", path.display()),
+                location: format!("the database {}", path.display()),
                 key: None,
-                what,
+                description: message,
             });
             return checked;
         }
     };
-    let mut check = Check {
-        db: &opened.tables.db,
+    let mut check = IntegrityCheck {
+        db: &opened.storage.db,
         observer,
         checked,
         progress: CheckProgress::default(),
         limit: Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(i64::MAX) },
-        apart: 0,
+        out_of_line: 0,
         expiring: 0,
         // Without a position that can be read, that is the finding.
-        is_of_format_1: format_1::is_stored(&opened.tables.db).unwrap_or_default(),
+        is_format_1: format_1::is_format_1(&opened.storage.db).unwrap_or_default(),
     };
     check.families(&families);
-    check.position(&opened.tables);
-    check.log(&opened, marked);
-    check.first_log(path, identity);
+    check.position(&opened.storage);
+    check.log(&opened, high_water_mark);
+    check.format_1_log(path, identity);
     check.meta();
     check.entries();
     check.values();
@@ -169,64 +174,68 @@ fn check_until(
 /// What is wrong, without advice for those who want to serve.
 fn reason(error: OpenError) -> String {
     match error {
-        OpenError::Damaged(reason) | OpenError::Other(reason) => reason,
+        OpenError::Corrupt(reason) | OpenError::Other(reason) => reason,
         error => error.to_string(),
     }
 }
 
-struct Check<'a> {
+struct IntegrityCheck<'a> {
     db: &'a DB,
     observer: &'a mut dyn CheckObserver,
-    checked: Checked,
+    checked: CheckSummary,
     progress: CheckProgress,
     /// Nothing stored may be later than this.
     limit: Position,
     /// Entries whose value lies apart, and entries that expire.
-    apart: u64,
+    out_of_line: u64,
     expiring: u64,
     /// Then records of indexes may be empty.
-    is_of_format_1: bool,
+    is_format_1: bool,
 }
 
 /// What is known of the entry that another record belongs to.
-enum Owner {
+enum OwningEntry {
     Found(Header),
-    Absent,
+    Missing,
     /// It can't be read, which was reported with the entries.
-    Unknown,
+    Unreadable,
 }
 
-impl<'a> Check<'a> {
-    fn finding(&mut self, place: &str, key: Option<&[u8]>, what: impl Into<String>) {
+impl<'a> IntegrityCheck<'a> {
+    fn finding(&mut self, location: &str, key: Option<&[u8]>, message: impl Into<String>) {
         self.checked.findings += 1;
         self.observer.finding(Finding {
-            place: place.into(),
+            location: location.into(),
             key: key.map(<[u8]>::to_vec),
-            what: what.into(),
+            description: message.into(),
         });
     }
 
-    fn family(&self, name: &'static str) -> Option<&'a ColumnFamily> {
+    fn column_family(&self, name: &'static str) -> Option<&'a ColumnFamily> {
         self.db.cf_handle(name)
     }
 
     /// The log that a start would replay: whether it is whole, and goes as far as acknowledged writes did.
-    fn log(&mut self, opened: &ReadOnlyDatabase<RocksTables>, marked: Option<&Marked>) {
+    fn log(
+        &mut self,
+        opened: &ReadOnlyDatabase<RocksStorage>,
+        high_water_mark: Option<&StoredHighWaterMark>,
+    ) {
         // A position that can't be read is a finding of its own.
-        let Ok(end) = opened.reached() else { return };
-        match (marked.and_then(|marked| marked.missing(end)), opened.log.damage()) {
+        let Ok(end) = opened.applied_position() else { return };
+        match (high_water_mark.and_then(|high_water_mark| high_water_mark.describe_missing(end)), opened.log.corruption()) {
             (Some(missing), None) => self.finding("the end", None, format!("acknowledged writes are missing: {missing}")),
-            (Some(missing), Some(damage)) => self.finding("the log", None, format!("it is damaged: {damage}; {missing}")),
-            (None, Some(damage)) if damage.is_followed => self.finding("the log", None, format!("it is damaged: {damage}")),
-            (None, Some(damage)) => self.observer.note(format!(
-                "the log ends in a write that was cut off, as a crash leaves it before it is acknowledged; the next start sets it aside: {damage}"
+            (Some(missing), Some(corruption)) => self.finding("the log", None, format!("it is damaged: {corruption}; {missing}")),
+            (None, Some(corruption)) if corruption.has_later_records => self.finding("the log", None, format!("it is damaged: {corruption}")),
+            (None, Some(corruption)) => self.observer.note(format!(
+                "the log ends in a write that was cut off, as a crash leaves it before it is acknowledged; the next start sets it aside: {corruption}"
             )),
             (None, None) => {}
         }
         let read = opened.log.replay(|record| {
             self.checked.items += 1;
-            self.checked.bytes += (record.heads.len() + record.values.len()) as u64;
-            if let Err(error) = CommitRecord::decode(&record.heads, record.values) {
+            self.checked.bytes += (record.entry_headers.len() + record.values.len()) as u64;
+            if let Err(error) = CommitRecord::decode(&record.entry_headers, record.values) {
                 self.finding("the log", None, format!("record {}: {error}", record.id.number));
             }
             std::io::Result::Ok(())
@@ -240,8 +249,8 @@ impl<'a> Check<'a> {
     }
 
     /// RocksDB's log in a database of format 1.
-    fn first_log(&mut self, database: &Path, store: &str) {
-        match format_1::look(database, store, self.db.latest_sequence_number()) {
+    fn format_1_log(&mut self, database: &Path, store: &str) {
+        match format_1::inspect_logs(database, store, self.db.latest_sequence_number()) {
             Ok(format_1::LogRemainder { missing: Some(missing), .. }) => {
                 self.finding("the log", None, format!("acknowledged writes are missing: {missing}"));
             }
@@ -259,17 +268,17 @@ impl<'a> Check<'a> {
 
     /// Families that are missing keep the database from opening; here are the unknown ones.
     fn families(&mut self, found: &[String]) {
-        for name in found.iter().filter(|name| !FAMILIES.contains(&name.as_str())) {
+        for name in found.iter().filter(|name| !COLUMN_FAMILIES.contains(&name.as_str())) {
             self.finding(name, None, "this version knows no such column family");
         }
         self.progress.items_expected = property_sum(self.db, "rocksdb.estimate-num-keys");
     }
 
-    fn position(&mut self, tables: &RocksTables) {
-        match stored_tip(tables).map(|tip| tip.position) {
+    fn position(&mut self, storage: &RocksStorage) {
+        match stored_tip(storage).map(|tip| tip.position) {
             Ok(position) if position != Position::default() => {
                 self.limit =
-                    Position { stamp: position.stamp.max(latest_stamp(tables)), ..position };
+                    Position { stamp: position.stamp.max(latest_stamp(storage)), ..position };
             }
             Ok(_) => {
                 let mut entries = self.iterator(ENTRIES);
@@ -279,39 +288,38 @@ impl<'a> Check<'a> {
                 if entries.is_some_and(|entries| entries.valid()) {
                     self.finding(
                         META,
-                        Some(POSITION),
+                        Some(POSITION_KEY),
                         "the position is missing, so revisions can't be checked against it",
                     );
                 }
             }
-            Err(error) => self.finding(META, Some(POSITION), error.to_string()),
+            Err(error) => self.finding(META, Some(POSITION_KEY), error.to_string()),
         }
     }
 
     fn meta(&mut self) {
         self.walk(META, &mut |check, key, _| {
-            if key != POSITION && !key.starts_with(META_PREFIX.as_bytes()) {
+            if key != POSITION_KEY && !key.starts_with(META_PREFIX.as_bytes()) {
                 check.finding(META, Some(key), "this version knows no such record");
             }
         });
     }
 
-    fn owner(&self, key: &Key) -> Owner {
-        let Some(entries) = self.family(ENTRIES) else { return Owner::Unknown };
+    fn owning_entry(&self, key: &Key) -> OwningEntry {
+        let Some(entries) = self.column_family(ENTRIES) else { return OwningEntry::Unreadable };
         match self.db.get_pinned_cf_opt(entries, key, &read_options()) {
-            Ok(None) => Owner::Absent,
-            Ok(Some(stored)) => {
-                Record::decode(&stored).map_or(Owner::Unknown, |record| Owner::Found(record.header))
-            }
-            Err(_) => Owner::Unknown,
+            Ok(None) => OwningEntry::Missing,
+            Ok(Some(stored)) => EntryRecord::decode(&stored)
+                .map_or(OwningEntry::Unreadable, |record| OwningEntry::Found(record.header)),
+            Err(_) => OwningEntry::Unreadable,
         }
     }
 
-    fn check_revision(&mut self, place: &str, key: &[u8], revision: Revision) {
+    fn check_revision(&mut self, location: &str, key: &[u8], revision: Revision) {
         let last = self.limit.revision;
         if revision > last || revision == Revision(0) {
             self.finding(
-                place,
+                location,
                 Some(key),
                 format!("it has revision {revision}; the store has given those from 1 to {last}"),
             );
@@ -320,8 +328,8 @@ impl<'a> Check<'a> {
 }
 
 /// The latest stamp that was given before store time went back, if it ever did.
-fn latest_stamp(tables: &RocksTables) -> Timestamp {
-    stored_meta(tables, SAVED)
+fn latest_stamp(storage: &RocksStorage) -> Timestamp {
+    stored_meta(storage, CLOCK_METADATA_KEY)
         .ok()
         .flatten()
         .and_then(|bytes| ClockRecord::decode(&bytes).ok())

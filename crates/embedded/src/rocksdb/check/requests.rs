@@ -2,17 +2,17 @@
 
 use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 
-use super::{Check, read_options};
+use super::{IntegrityCheck, read_options};
 use crate::{
-    rocksdb::families::REQUESTS,
-    tables::layout::{QUEUE, RECORD, parse_queue_key, queue_key, record_key},
+    rocksdb::column_families::REQUESTS,
+    storage_engine::layout::{QUEUE_PREFIX, RECORD_PREFIX, parse_queue_key, queue_key, record_key},
 };
 
-impl Check<'_> {
+impl IntegrityCheck<'_> {
     pub(super) fn requests(&mut self) {
         self.walk(REQUESTS, &mut |check, key, value| match key.split_first() {
-            Some((&RECORD, name)) => check.request(key, name, value),
-            Some((&QUEUE, rest)) => check.queued(key, rest, value),
+            Some((&RECORD_PREFIX, name)) => check.request(key, name, value),
+            Some((&QUEUE_PREFIX, rest)) => check.check_queue_entry(key, rest, value),
             _ => check.finding(REQUESTS, Some(key), "this version knows no such record"),
         });
     }
@@ -35,7 +35,7 @@ impl Check<'_> {
                 format!("it has stamp {stamp}, and the store's last is {last}"),
             );
         }
-        let Some(requests) = self.family(REQUESTS) else { return };
+        let Some(requests) = self.column_family(REQUESTS) else { return };
         if let Ok(None) =
             self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options())
         {
@@ -47,18 +47,18 @@ impl Check<'_> {
         }
     }
 
-    fn queued(&mut self, key: &[u8], rest: &[u8], value: &[u8]) {
+    fn check_queue_entry(&mut self, key: &[u8], rest: &[u8], value: &[u8]) {
         let Some((stamp, name)) = parse_queue_key(rest) else {
             return self.finding(REQUESTS, Some(key), "its key is not that of the queue");
         };
-        if value.len() != 4 && !(self.is_of_format_1 && value.is_empty()) {
+        if value.len() != 4 && !(self.is_format_1 && value.is_empty()) {
             self.finding(
                 REQUESTS,
                 Some(key),
                 format!("the record holds {} bytes and should hold 4", value.len()),
             );
         }
-        let Some(requests) = self.family(REQUESTS) else { return };
+        let Some(requests) = self.column_family(REQUESTS) else { return };
         // One that can't be read was reported.
         let Ok(stored) = self.db.get_pinned_cf_opt(requests, record_key(name), &read_options())
         else {

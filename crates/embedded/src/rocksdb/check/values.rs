@@ -2,19 +2,21 @@
 
 use kvstore_types::Key;
 
-use super::{Check, Owner, read_options};
+use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
-    rocksdb::families::{ENTRIES, VALUES},
-    tables::layout::{Placement, Record, parse_value_key, value_key},
+    rocksdb::column_families::{ENTRIES, VALUES},
+    storage_engine::layout::{EntryRecord, Placement, parse_value_key, value_key},
 };
 
-impl Check<'_> {
+impl IntegrityCheck<'_> {
     pub(super) fn values(&mut self) {
-        let mut owned = 0;
-        self.walk(VALUES, &mut |check, key, value| owned += u64::from(check.value(key, value)));
+        let mut matched = 0;
+        self.walk(VALUES, &mut |check, key, value| matched += u64::from(check.value(key, value)));
         // Each has one entry and each entry one value: equal counts mean that none is missing.
-        if owned < self.apart {
-            self.walk_again(ENTRIES, &mut |check, key, stored| check.value_is_there(key, stored));
+        if matched < self.out_of_line {
+            self.walk_again(ENTRIES, &mut |check, key, stored| {
+                check.check_value_exists(key, stored)
+            });
         }
     }
 
@@ -32,9 +34,9 @@ impl Check<'_> {
             }
         };
         let key_bytes = Some(key.as_bytes());
-        match self.owner(&key) {
-            Owner::Unknown => false,
-            Owner::Absent => {
+        match self.owning_entry(&key) {
+            OwningEntry::Unreadable => false,
+            OwningEntry::Missing => {
                 self.finding(
                     VALUES,
                     key_bytes,
@@ -42,47 +44,47 @@ impl Check<'_> {
                 );
                 false
             }
-            Owner::Found(header)
+            OwningEntry::Found(header)
                 if header.revision != revision
                     || Placement::of(header.value_len) == Placement::Inline =>
             {
-                let what = format!(
+                let message = format!(
                     "a value of revision {revision} belongs to no entry: the key has revision {}",
                     header.revision
                 );
-                self.finding(VALUES, key_bytes, what);
+                self.finding(VALUES, key_bytes, message);
                 false
             }
-            Owner::Found(header) => {
+            OwningEntry::Found(header) => {
                 if header.value_len != value.len() as u64 {
-                    let what = format!(
+                    let message = format!(
                         "the value has {} bytes, and its entry says {}",
                         value.len(),
                         header.value_len
                     );
-                    self.finding(VALUES, key_bytes, what);
+                    self.finding(VALUES, key_bytes, message);
                 }
                 true
             }
         }
     }
 
-    fn value_is_there(&mut self, key: &[u8], stored: &[u8]) {
-        let (Ok(name), Ok(Record { header, inline: None, .. })) =
-            (Key::from_stored(key), Record::decode(stored))
+    fn check_value_exists(&mut self, key: &[u8], stored: &[u8]) {
+        let (Ok(name), Ok(EntryRecord { header, inline: None, .. })) =
+            (Key::from_stored(key), EntryRecord::decode(stored))
         else {
             return;
         };
-        let Some(values) = self.family(VALUES) else { return };
+        let Some(values) = self.column_family(VALUES) else { return };
         // A value that can't be read was reported.
         if let Ok(None) =
             self.db.get_pinned_cf_opt(values, value_key(&name, header.revision), &read_options())
         {
-            let what = format!(
+            let message = format!(
                 "its value of {} bytes, revision {}, is missing",
                 header.value_len, header.revision
             );
-            self.finding(ENTRIES, Some(key), what);
+            self.finding(ENTRIES, Some(key), message);
         }
     }
 }

@@ -3,15 +3,15 @@
 
 use rocksdb::DBRawIterator;
 
-use super::{Check, read_options};
+use super::{IntegrityCheck, read_options};
 
-type Visit<'v, 'a> = &'v mut dyn FnMut(&mut Check<'a>, &[u8], &[u8]);
+type Visit<'v, 'a> = &'v mut dyn FnMut(&mut IntegrityCheck<'a>, &[u8], &[u8]);
 
-impl<'a> Check<'a> {
+impl<'a> IntegrityCheck<'a> {
     /// Visits each record in order, counts it, and reports what can't be read.
-    pub(super) fn walk(&mut self, family: &'static str, visit: Visit<'_, 'a>) {
-        let mut damage = Vec::new();
-        self.each(family, &mut damage, &mut |check, key, value| {
+    pub(super) fn walk(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
+        let mut read_errors = Vec::new();
+        self.for_each_record(column_family, &mut read_errors, &mut |check, key, value| {
             check.checked.items += 1;
             check.checked.bytes += (key.len() + value.len()) as u64;
             check.progress.items = check.checked.items;
@@ -19,30 +19,30 @@ impl<'a> Check<'a> {
             check.observer.progress(check.progress);
             visit(check, key, value);
         });
-        for (after, what) in damage {
+        for (after, error) in read_errors {
             let key = after.as_deref().filter(|after| !after.is_empty());
-            let where_to = if key.is_some() {
+            let extent = if key.is_some() {
                 "records after this one can't be read"
             } else {
                 "its first records can't be read"
             };
-            self.finding(family, key, format!("{where_to}: {what}"));
+            self.finding(column_family, key, format!("{extent}: {error}"));
         }
     }
 
     /// Visits each record again: it was counted, and what can't be read was reported.
-    pub(super) fn walk_again(&mut self, family: &'static str, visit: Visit<'_, 'a>) {
-        self.each(family, &mut Vec::new(), visit);
+    pub(super) fn walk_again(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
+        self.for_each_record(column_family, &mut Vec::new(), visit);
     }
 
-    fn each(
+    fn for_each_record(
         &mut self,
-        family: &'static str,
-        damage: &mut Vec<(Option<Vec<u8>>, String)>,
+        column_family: &'static str,
+        read_errors: &mut Vec<(Option<Vec<u8>>, String)>,
         visit: Visit<'_, 'a>,
     ) {
-        let starts = self.starts(family);
-        let Some(mut records) = self.iterator(family) else { return };
+        let file_start_keys = self.file_start_keys(column_family);
+        let Some(mut records) = self.iterator(column_family) else { return };
         records.seek_to_first();
         let mut last: Option<Vec<u8>> = None;
         loop {
@@ -57,38 +57,38 @@ impl<'a> Check<'a> {
                 records.next();
             }
             let Err(error) = records.status() else { return };
-            damage.push((last.clone(), error.to_string()));
+            read_errors.push((last.clone(), error.to_string()));
             // A table that starts later holds records that can be read still.
             let Some(next) =
-                starts.iter().find(|start| last.as_ref().is_none_or(|last| *start > last))
+                file_start_keys.iter().find(|start| last.as_ref().is_none_or(|last| *start > last))
             else {
                 return;
             };
-            let is_first = last.is_none() && starts.first() == Some(next);
-            let next = if is_first { starts.get(1) } else { Some(next) };
+            let is_first = last.is_none() && file_start_keys.first() == Some(next);
+            let next = if is_first { file_start_keys.get(1) } else { Some(next) };
             let Some(next) = next else { return };
             last = Some(next.clone());
             records.seek(next);
         }
     }
 
-    pub(super) fn iterator(&self, family: &'static str) -> Option<DBRawIterator<'a>> {
+    pub(super) fn iterator(&self, column_family: &'static str) -> Option<DBRawIterator<'a>> {
         let mut options = read_options();
         // Each record is met once: what look-ups need should stay in memory.
         options.fill_cache(false);
         options.set_readahead_size(2 << 20);
-        Some(self.db.raw_iterator_cf_opt(self.family(family)?, options))
+        Some(self.db.raw_iterator_cf_opt(self.column_family(column_family)?, options))
     }
 
     /// The first keys of the family's tables, in order, each once.
-    fn starts(&self, family: &str) -> Vec<Vec<u8>> {
-        let tables = self.db.live_files().unwrap_or_default().into_iter();
-        let mut starts: Vec<_> = tables
-            .filter(|table| table.column_family_name == family)
-            .filter_map(|table| table.start_key)
+    fn file_start_keys(&self, column_family: &str) -> Vec<Vec<u8>> {
+        let files = self.db.live_files().unwrap_or_default().into_iter();
+        let mut file_start_keys: Vec<_> = files
+            .filter(|file| file.column_family_name == column_family)
+            .filter_map(|file| file.start_key)
             .collect();
-        starts.sort();
-        starts.dedup();
-        starts
+        file_start_keys.sort();
+        file_start_keys.dedup();
+        file_start_keys
     }
 }

@@ -17,10 +17,10 @@ const BLOCK_BYTES: u64 = 32 << 10;
 /// Checksum, length, kind.
 const HEADER_BYTES: u64 = 7;
 /// The sequence number and the count that a record begins with.
-const HEAD_BYTES: usize = 12;
+const BATCH_HEADER_BYTES: usize = 12;
 
 /// Kinds of fragments: a whole record, or a part of one.
-const WHOLE: u8 = 1;
+const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const LAST: u8 = 4;
 
@@ -44,7 +44,7 @@ pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Contents {
+pub(super) struct LogFileSummary {
     /// The highest sequence number of a whole record; 0 without one.
     pub(super) last: u64,
     /// Where the last whole record ends.
@@ -54,17 +54,17 @@ pub(super) struct Contents {
 }
 
 /// Reads a log file. `recovered` is the last sequence number that the database has without what lies behind damage.
-pub(super) fn read(file: &Path, recovered: u64) -> io::Result<Contents> {
+pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
     let mut file = File::open(file)?;
     // Each change takes more than a byte.
-    let credible_until = recovered.saturating_add(file.metadata()?.len());
-    let mut scan = Scan {
-        contents: Contents::default(),
-        at: 0,
-        head: None,
-        is_behind_damage: false,
+    let max_plausible_sequence = recovered.saturating_add(file.metadata()?.len());
+    let mut scan = LogScanner {
+        contents: LogFileSummary::default(),
+        offset: 0,
+        batch_header: None,
+        is_after_corruption: false,
         recovered,
-        credible_until,
+        max_plausible_sequence,
     };
     let mut block = Vec::new();
     while file.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
@@ -74,50 +74,51 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<Contents> {
     Ok(scan.contents)
 }
 
-struct Scan {
-    contents: Contents,
-    at: u64,
+struct LogScanner {
+    contents: LogFileSummary,
+    offset: u64,
     /// What the record under way begins with.
-    head: Option<Vec<u8>>,
+    batch_header: Option<Vec<u8>>,
     /// From damage to the end of its block.
-    is_behind_damage: bool,
+    is_after_corruption: bool,
     recovered: u64,
-    credible_until: u64,
+    max_plausible_sequence: u64,
 }
 
-impl Scan {
+impl LogScanner {
     fn block(&mut self, mut block: &[u8]) {
-        self.is_behind_damage = false;
+        self.is_after_corruption = false;
         while let [first, after @ ..] = block {
             if let Some((kind, data, after)) = fragment(block) {
                 self.fragment(kind, data);
                 block = after;
                 continue;
             }
-            self.at += 1;
+            self.offset += 1;
             if *first != 0 {
-                self.contents.written_until = self.at;
+                self.contents.written_until = self.offset;
             }
-            (self.head, self.is_behind_damage) = (None, true);
+            (self.batch_header, self.is_after_corruption) = (None, true);
             block = after;
         }
     }
 
     fn fragment(&mut self, kind: u8, data: &[u8]) {
-        self.at += HEADER_BYTES + data.len() as u64;
-        self.contents.written_until = self.at;
-        if matches!(kind, WHOLE | FIRST) {
-            self.head = Some(Vec::new());
+        self.offset += HEADER_BYTES + data.len() as u64;
+        self.contents.written_until = self.offset;
+        if matches!(kind, FULL | FIRST) {
+            self.batch_header = Some(Vec::new());
         }
-        if let Some(head) = &mut self.head {
-            head.extend(data.iter().take(HEAD_BYTES - head.len()));
+        if let Some(batch_header) = &mut self.batch_header {
+            batch_header.extend(data.iter().take(BATCH_HEADER_BYTES - batch_header.len()));
         }
-        if matches!(kind, WHOLE | LAST)
-            && let Some(last) = self.head.take().as_deref().and_then(last_sequence)
-            && (!self.is_behind_damage || (self.recovered < last && last <= self.credible_until))
+        if matches!(kind, FULL | LAST)
+            && let Some(last) = self.batch_header.take().as_deref().and_then(last_sequence)
+            && (!self.is_after_corruption
+                || (self.recovered < last && last <= self.max_plausible_sequence))
         {
             self.contents.last = self.contents.last.max(last);
-            self.contents.end = self.at;
+            self.contents.end = self.offset;
         }
     }
 }
@@ -128,14 +129,14 @@ fn fragment(block: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (length, rest) = rest.split_first_chunk::<2>()?;
     // The checksum covers the kind too.
     let (covered, after) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)) + 1)?;
-    let (kind, data) = covered.split_first().filter(|(kind, _)| (WHOLE..=LAST).contains(*kind))?;
+    let (kind, data) = covered.split_first().filter(|(kind, _)| (FULL..=LAST).contains(*kind))?;
     let masked = crc32c::crc32c(covered).rotate_right(15).wrapping_add(0xa282_ead8);
     (masked == u32::from_le_bytes(*sum)).then_some((*kind, data, after))
 }
 
 /// The sequence number of a record's last change. One without changes has that of the change before it.
-fn last_sequence(head: &[u8]) -> Option<u64> {
-    let (first, rest) = head.split_first_chunk::<8>()?;
+fn last_sequence(batch_header: &[u8]) -> Option<u64> {
+    let (first, rest) = batch_header.split_first_chunk::<8>()?;
     let count = u32::from_le_bytes(*rest.first_chunk::<4>()?);
     u64::from_le_bytes(*first).checked_add(u64::from(count))?.checked_sub(1)
 }

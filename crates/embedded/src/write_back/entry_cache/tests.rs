@@ -19,7 +19,7 @@ fn model(run: impl Fn() + Sync + Send + 'static) {
     builder.check(run);
 }
 
-impl Lock for LoomMutex<u64> {
+impl StripeLock for LoomMutex<u64> {
     fn new() -> Self {
         Self::new(0)
     }
@@ -31,7 +31,7 @@ impl Lock for LoomMutex<u64> {
 
 /// One key: its value in the engine, and in the cache with the write that put it there.
 struct Model {
-    gate: Gate<LoomMutex<u64>>,
+    gate: FillGate<LoomMutex<u64>>,
     engine: AtomicUsize,
     cache: LoomMutex<Option<(usize, usize)>>,
     /// The last write that the engine has.
@@ -41,7 +41,7 @@ struct Model {
 impl Model {
     fn new(value: usize) -> Self {
         Self {
-            gate: Gate::new(1),
+            gate: FillGate::new(1),
             engine: AtomicUsize::new(value),
             cache: LoomMutex::new(None),
             written: AtomicUsize::new(0),
@@ -87,7 +87,7 @@ impl Model {
 }
 
 #[test]
-fn a_reader_never_goes_back_while_a_key_is_filled_written_and_written_back() {
+fn reads_are_monotonic_during_fill_write_and_write_back() {
     model(|| {
         let state = Arc::new(Model::new(1));
         let writer = {
@@ -113,7 +113,7 @@ fn a_reader_never_goes_back_while_a_key_is_filled_written_and_written_back() {
 }
 
 #[test]
-fn what_the_engine_lacks_is_not_evicted() {
+fn dirty_entry_is_not_evicted() {
     model(|| {
         let state = Arc::new(Model::new(1));
         let evicter = {
@@ -133,7 +133,7 @@ fn what_the_engine_lacks_is_not_evicted() {
 }
 
 #[test]
-fn a_fill_of_an_old_generation_does_not_reach_the_new_one() {
+fn fill_of_old_generation_does_not_affect_new_one() {
     model(|| {
         let generations = Arc::new([Model::new(1), Model::new(5)]);
         let current = Arc::new(AtomicUsize::new(0));
@@ -155,7 +155,7 @@ fn a_fill_of_an_old_generation_does_not_reach_the_new_one() {
 /// The deliberate fault: with a ticket of after the look, as if there were no second one, loom finds the stale value. So the tests above can fail.
 #[test]
 #[should_panic(expected = "a slow fill put an old value in")]
-fn without_a_second_look_a_slow_fill_is_caught() {
+fn loom_detects_stale_fill_without_second_check() {
     model(|| {
         let state = Arc::new(Model::new(1));
         let writer = {
@@ -200,18 +200,18 @@ fn keys(prefix: &str) -> impl Iterator<Item = Key> {
 /// Each write removed the key and put it in as a new one. Beside a stream of keys that were written once, PUT to keys that it wrote every
 /// few seconds found ever fewer of them, and read their records from disk.
 #[test]
-fn what_is_written_often_is_not_driven_out_by_what_is_written_once() {
+fn one_off_writes_do_not_evict_frequently_written_keys() {
     let (cache, written) = cache(4 << 20);
     let (small, large) = (Value::from(vec![1; 100]), Value::from(vec![2; 4_000]));
     let often: Vec<Key> = keys("often").take(2_000).collect();
     let (mut once, mut missing, mut record) = (keys("once"), 0, 0);
     for round in 0..20 {
-        for (place, key) in often.iter().enumerate() {
+        for (index, key) in often.iter().enumerate() {
             missing += usize::from(round > 2 && cache.peek_header(key).is_none());
             record += 1;
             write(&cache, key, record, &small);
             // The stream brings twenty times the capacity in all.
-            if place % 2 == 0 {
+            if index % 2 == 0 {
                 write(&cache, &once.next().unwrap(), record, &large);
             }
             written.store(record, Ordering::Release);
@@ -222,7 +222,7 @@ fn what_is_written_often_is_not_driven_out_by_what_is_written_once() {
 }
 
 #[test]
-fn what_is_not_written_back_stays_however_much_comes() {
+fn dirty_entries_stay_pinned_beyond_capacity() {
     let (cache, written) = cache(1 << 20);
     let value = Value::from(vec![1; 1_000]);
     // Three times what it holds.
@@ -236,11 +236,11 @@ fn what_is_not_written_back_stays_however_much_comes() {
         };
         cache.fill(&ticket, &key, header(0), &value);
     }
-    let there = unwritten
+    let cached = unwritten
         .iter()
         .filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(Lookup::Hit(_))))
         .count();
-    assert_eq!(there, unwritten.len());
+    assert_eq!(cached, unwritten.len());
     written.store(unwritten.len() as u64, Ordering::Release);
     for key in keys("more").take(5_000) {
         write(&cache, &key, 1, &value);
@@ -249,12 +249,12 @@ fn what_is_not_written_back_stays_however_much_comes() {
 }
 
 #[test]
-fn what_one_record_changed_is_seen_at_once() {
+fn changes_of_one_record_become_visible_atomically() {
     let (cache, _) = cache(1 << 20);
     let (one, other) = (Key::new("one").unwrap(), Key::new("other").unwrap());
     let value = Value::from(vec![1; 10]);
-    let under_way = cache.begin_write(1);
-    under_way.put(&one, Some((header(1), &value)));
+    let pending_write = cache.begin_write(1);
+    pending_write.put(&one, Some((header(1), &value)));
     assert!(
         matches!(cache.find(&one, ReadTier::Memory), Err(EngineError::WouldBlock)),
         "the other key is not there yet"
@@ -263,15 +263,15 @@ fn what_one_record_changed_is_seen_at_once() {
         let reader = scope.spawn(|| {
             cache.find(&one, ReadTier::Disk).is_ok_and(|found| matches!(found, Lookup::Hit(_)))
         });
-        under_way.put(&other, Some((header(1), &value)));
-        drop(under_way);
+        pending_write.put(&other, Some((header(1), &value)));
+        drop(pending_write);
         assert!(reader.join().unwrap(), "it is read once the write has ended");
     });
     assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(Lookup::Hit(_))));
 }
 
 #[test]
-fn a_read_of_several_keys_counts_only_between_two_writes() {
+fn multi_key_read_is_discarded_if_a_write_overlaps() {
     let (cache, _) = cache(1 << 20);
     let (key, value) = (Key::new("key").unwrap(), Value::from(vec![1; 10]));
     assert_eq!(cache.between_writes(|| ()), Some(()));
@@ -280,10 +280,10 @@ fn a_read_of_several_keys_counts_only_between_two_writes() {
         None,
         "a write came and went"
     );
-    let under_way = cache.between_writes(|| cache.begin_write(2));
-    assert!(under_way.is_none(), "a write began");
-    let under_way = cache.begin_write(3);
+    let pending_write = cache.between_writes(|| cache.begin_write(2));
+    assert!(pending_write.is_none(), "a write began");
+    let pending_write = cache.begin_write(3);
     assert_eq!(cache.between_writes(|| ()), None, "a write is under way");
-    drop(under_way);
+    drop(pending_write);
     assert_eq!(cache.between_writes(|| ()), Some(()));
 }

@@ -13,10 +13,10 @@ use proptest::prelude::*;
 /// One step.
 #[derive(Debug, Clone)]
 pub(super) enum Op {
-    Write(Write),
+    Batch(WriteSpec),
     Read(usize, Projection),
     ReadMany(Vec<usize>),
-    RangeQuery(Span),
+    RangeQuery(ScanSpec),
     /// Moves the clocks by microseconds, also back.
     Clock(i64),
     Reopen,
@@ -24,13 +24,13 @@ pub(super) enum Op {
 
 /// A batch to be.
 #[derive(Debug, Clone)]
-pub(super) struct Write {
-    items: Vec<(usize, Change, Test)>,
+pub(super) struct WriteSpec {
+    items: Vec<(usize, MutationSpec, ConditionSpec)>,
     idempotency: Option<u8>,
 }
 
 #[derive(Debug, Clone)]
-enum Change {
+enum MutationSpec {
     Put {
         size: usize,
         fill: u8,
@@ -48,7 +48,7 @@ enum Change {
 }
 
 #[derive(Debug, Clone)]
-enum Test {
+enum ConditionSpec {
     None,
     Absent,
     Present,
@@ -58,7 +58,7 @@ enum Test {
 
 /// A scan to be.
 #[derive(Debug, Clone)]
-pub(super) struct Span {
+pub(super) struct ScanSpec {
     start: Option<usize>,
     end: Option<usize>,
     prefix: Option<usize>,
@@ -100,7 +100,7 @@ fn value(size: usize, fill: u8) -> Value {
     Value::from_stored(vec![fill; size].into(), media_type)
 }
 
-fn time_to_live(seconds: Option<u64>) -> Option<Ttl> {
+fn to_ttl(seconds: Option<u64>) -> Option<Ttl> {
     seconds.map(|seconds| Ttl::from_seconds(seconds).expect("a valid time to live"))
 }
 
@@ -116,32 +116,32 @@ fn projection() -> impl Strategy<Value = Projection> {
     prop_oneof![Just(Projection::Full), Just(Projection::Header)]
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn change() -> impl Strategy<Value = MutationSpec> {
     let ttl = prop_oneof![3 => Just(None), 2 => (1..20_u64).prop_map(Some)];
     prop_oneof![
-        3 => (prop::sample::select(&SIZES[..]), any::<u8>(), ttl).prop_map(|(size, fill, ttl)| Change::Put { size, fill, ttl }),
-        1 => (prop::sample::select(&SIZES[..]), any::<u8>()).prop_map(|(size, fill)| Change::Update { size, fill }),
-        2 => (-3..10_i64).prop_map(Change::Increment),
-        1 => prop::option::of(1..20_u64).prop_map(Change::Expire),
-        1 => Just(Change::Delete),
-        1 => Just(Change::Check),
+        3 => (prop::sample::select(&SIZES[..]), any::<u8>(), ttl).prop_map(|(size, fill, ttl)| MutationSpec::Put { size, fill, ttl }),
+        1 => (prop::sample::select(&SIZES[..]), any::<u8>()).prop_map(|(size, fill)| MutationSpec::Update { size, fill }),
+        2 => (-3..10_i64).prop_map(MutationSpec::Increment),
+        1 => prop::option::of(1..20_u64).prop_map(MutationSpec::Expire),
+        1 => Just(MutationSpec::Delete),
+        1 => Just(MutationSpec::Check),
     ]
 }
 
-fn test() -> impl Strategy<Value = Test> {
-    prop_oneof![6 => Just(Test::None), 1 => Just(Test::Absent), 1 => Just(Test::Present), 2 => (0..6_usize).prop_map(Test::Revision)]
+fn test() -> impl Strategy<Value = ConditionSpec> {
+    prop_oneof![6 => Just(ConditionSpec::None), 1 => Just(ConditionSpec::Absent), 1 => Just(ConditionSpec::Present), 2 => (0..6_usize).prop_map(ConditionSpec::Revision)]
 }
 
-fn write() -> impl Strategy<Value = Write> {
+fn write() -> impl Strategy<Value = WriteSpec> {
     let items = prop_oneof![
         2 => prop::collection::vec((a_key(), change(), test()), 1..=1),
         1 => prop::collection::vec((a_key(), change(), test()), 2..=6),
     ];
     (items, prop::option::weighted(0.3, 0..3_u8))
-        .prop_map(|(items, idempotency)| Write { items, idempotency })
+        .prop_map(|(items, idempotency)| WriteSpec { items, idempotency })
 }
 
-fn span() -> impl Strategy<Value = Span> {
+fn span() -> impl Strategy<Value = ScanSpec> {
     let bounds = (
         prop::option::of(a_key()),
         prop::option::of(a_key()),
@@ -149,7 +149,7 @@ fn span() -> impl Strategy<Value = Span> {
         prop::option::of(a_key()),
     );
     (bounds, 1..8_usize, any::<bool>(), projection()).prop_map(
-        |((start, end, prefix, after), limit, reverse, projection)| Span {
+        |((start, end, prefix, after), limit, reverse, projection)| ScanSpec {
             start,
             end,
             prefix,
@@ -163,7 +163,7 @@ fn span() -> impl Strategy<Value = Span> {
 
 pub(super) fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        12 => write().prop_map(Op::Write),
+        12 => write().prop_map(Op::Batch),
         5 => (a_key(), projection()).prop_map(|(key, projection)| Op::Read(key, projection)),
         2 => prop::collection::vec(a_key(), 0..8).prop_map(Op::ReadMany),
         5 => span().prop_map(Op::RangeQuery),
@@ -176,32 +176,34 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
 
 /// Makes requests out of steps, with the revisions that earlier answers gave.
 #[derive(Default)]
-pub(super) struct Reader {
+pub(super) struct RequestBuilder {
     revisions: Vec<Revision>,
 }
 
-impl Reader {
-    pub(super) fn learn(&mut self, outcome: &Outcome) {
-        if let Outcome::Applied(done) = outcome {
-            self.revisions.push(done.revision);
+impl RequestBuilder {
+    pub(super) fn record_outcome(&mut self, outcome: &Outcome) {
+        if let Outcome::Applied(applied) = outcome {
+            self.revisions.push(applied.revision);
         }
     }
 
-    pub(super) fn batch(&self, write: &Write) -> Arc<WriteBatch> {
+    pub(super) fn batch(&self, write: &WriteSpec) -> Arc<WriteBatch> {
         let mut items: Vec<Item> = Vec::new();
         for (index, change, test) in &write.items {
             if items.iter().any(|item| item.key == key(*index)) {
                 continue;
             }
             let mutation = match change {
-                Change::Delete => Mutation::Delete,
-                Change::Check => Mutation::Check,
-                Change::Update { size, fill } => Mutation::Update { value: value(*size, *fill) },
-                Change::Put { size, fill, ttl } => {
-                    Mutation::Put { value: value(*size, *fill), ttl: time_to_live(*ttl) }
+                MutationSpec::Delete => Mutation::Delete,
+                MutationSpec::Check => Mutation::Check,
+                MutationSpec::Update { size, fill } => {
+                    Mutation::Update { value: value(*size, *fill) }
                 }
-                Change::Increment(by) => patch(Edit::Increment(*by), Expiry::Keep),
-                Change::Expire(ttl) => patch(Edit::Keep, Expiry::Set(time_to_live(*ttl))),
+                MutationSpec::Put { size, fill, ttl } => {
+                    Mutation::Put { value: value(*size, *fill), ttl: to_ttl(*ttl) }
+                }
+                MutationSpec::Increment(by) => patch(Edit::Increment(*by), Expiry::Keep),
+                MutationSpec::Expire(ttl) => patch(Edit::Keep, Expiry::Set(to_ttl(*ttl))),
             };
             items.push(Item { key: key(*index), mutation, condition: self.condition(test) });
         }
@@ -211,12 +213,12 @@ impl Reader {
         Arc::new(WriteBatch::new(items, idempotency).expect("a valid batch"))
     }
 
-    fn condition(&self, test: &Test) -> Option<Condition> {
+    fn condition(&self, test: &ConditionSpec) -> Option<Condition> {
         match test {
-            Test::None => None,
-            Test::Absent => Some(Condition::Absent),
-            Test::Present => Some(Condition::Present),
-            Test::Revision(back) => Some(Condition::Revision(
+            ConditionSpec::None => None,
+            ConditionSpec::Absent => Some(Condition::Absent),
+            ConditionSpec::Present => Some(Condition::Present),
+            ConditionSpec::Revision(back) => Some(Condition::Revision(
                 self.revisions.iter().rev().nth(*back).copied().unwrap_or(Revision(1_000_000)),
             )),
         }
@@ -231,7 +233,7 @@ impl Reader {
         ))
     }
 
-    pub(super) fn read_range(&self, span: &Span) -> RangeQuery {
+    pub(super) fn read_range(&self, span: &ScanSpec) -> RangeQuery {
         let (mut start, mut end) = (span.start.map(key), span.end.map(key));
         if start > end && end.is_some() {
             std::mem::swap(&mut start, &mut end);

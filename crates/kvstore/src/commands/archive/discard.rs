@@ -3,8 +3,8 @@
 use std::io::{self, Write as _};
 
 use clap::Args;
-use kvstore_archive::{HistoryId, time_text};
-use kvstore_objects::Place;
+use kvstore_archive::{HistoryId, format_time};
+use kvstore_objects::ArchiveLocation;
 use serde_json::json;
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct Discard {
     /// Archive location: `s3://BUCKET/PATH` or a directory
     #[arg(env = "KVSTORE_ARCHIVE")]
-    location: Place,
+    location: ArchiveLocation,
 
     /// History to delete, as shown by `kvstore archive status` or the health response
     #[arg(long, value_name = "ID")]
@@ -41,8 +41,9 @@ pub(super) struct Discard {
 
 impl Discard {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let (archive, history) = (archive::to_read(&self.location)?, self.history);
-        let plan = kvstore_archive::Discard::plan(&archive, history).await.map_err(Fatal::from)?;
+        let (archive, history) = (archive::open_for_reading(&self.location)?, self.history);
+        let plan =
+            kvstore_archive::DiscardPlan::plan(&archive, history).await.map_err(Fatal::from)?;
         let writes = match plan.revisions {
             Some((first, last)) => {
                 format!("is the only one that contains revisions {first} to {last}")
@@ -51,7 +52,7 @@ impl Discard {
         };
         let summary = format!(
             "history {history} {writes}, and its last upload was at {}",
-            time_text(plan.last_upload)
+            format_time(plan.last_upload)
         );
         if plan.is_newest {
             let check = "Check that the server's health reports this history as missing_writes";

@@ -3,8 +3,8 @@
 use std::io::{self, Write as _};
 
 use clap::Args;
-use kvstore_archive::{HistoryOverview, Span, overview, time_text};
-use kvstore_objects::Place;
+use kvstore_archive::{HistoryOverview, RestorableRange, format_time, overview};
+use kvstore_objects::ArchiveLocation;
 use kvstore_transfer::escape_for_terminal;
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ use crate::{
 pub(super) struct Status {
     /// Archive location: `s3://BUCKET/PATH` or a directory
     #[arg(env = "KVSTORE_ARCHIVE")]
-    location: Place,
+    location: ArchiveLocation,
 
     #[command(flatten)]
     output: OutputArgs,
@@ -30,7 +30,8 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let histories = overview(&archive::to_read(&self.location)?).await.map_err(Fatal::from)?;
+        let histories =
+            overview(&archive::open_for_reading(&self.location)?).await.map_err(Fatal::from)?;
         if self.output.is_json() {
             output::print_line(
                 &json!({"location": self.location.to_string(), "histories": histories.iter().map(to_json).collect::<Vec<_>>()}),
@@ -47,7 +48,7 @@ impl Status {
         Ok(if histories.first().is_some_and(|newest| newest.is_end_restorable) {
             Exit::Ok
         } else {
-            Exit::Damaged
+            Exit::Corrupt
         })
     }
 }
@@ -65,10 +66,10 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
         out,
         "  store {}, {snapshots}, last upload at {}",
         history.store,
-        time_text(history.last_upload)
+        format_time(history.last_upload)
     )?;
-    for Span { from, to, .. } in &history.restorable {
-        let (start, end) = (time_text(from.stamp), time_text(to.stamp));
+    for RestorableRange { from, to, .. } in &history.restorable {
+        let (start, end) = (format_time(from.stamp), format_time(to.stamp));
         writeln!(
             out,
             "  restorable from {start} (revision {}) to {end} (revision {})",
@@ -90,7 +91,7 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
 fn to_json(history: &HistoryOverview) -> Value {
     json!({
         "history": history.id.to_string(), "store": history.store, "default": history.is_default, "snapshots": history.snapshots,
-        "last_upload": time_text(history.last_upload), "restorable": history.restorable.iter().map(archive::span_json).collect::<Vec<_>>(),
+        "last_upload": format_time(history.last_upload), "restorable": history.restorable.iter().map(archive::span_json).collect::<Vec<_>>(),
         "latest_restorable": history.is_end_restorable, "problem": history.loss,
     })
 }

@@ -16,7 +16,7 @@ use crate::{error::Fatal, exit::Exit};
 
 /// What becomes known on the way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum UnpackProgress {
     Total(u64),
     Received(u64),
 }
@@ -25,106 +25,112 @@ pub(super) enum Step {
 pub(super) fn unpack(
     archive: impl Read,
     dir: &Path,
-    tell: &mut dyn FnMut(Step),
+    on_progress: &mut dyn FnMut(UnpackProgress),
 ) -> Result<Manifest, Fatal> {
     let mut archive = Archive::new(archive);
     // Without extended headers, whose length only the sender bounds: no backup has one.
-    let entries = archive.entries().map_err(broken_off)?.raw(true);
-    let mut unpacking = Unpacking { entries, dir, sums: Sums::default() };
-    let list = unpacking.list(MANIFEST)?;
+    let entries = archive.entries().map_err(interrupted)?.raw(true);
+    let mut unpacker = Unpacker { entries, dir, sums: Sums::default() };
+    let list = unpacker.metadata_file(MANIFEST)?;
     let manifest = Manifest::parse(&list).map_err(|error| match error {
-        BackupFormatError::Damaged(_) => damaged(error.to_string()),
+        BackupFormatError::Damaged(_) => corrupt(error.to_string()),
         error => Fatal::new(Exit::DataDir, format!("what the server sends can't be used: {error}")),
     })?;
-    tell(Step::Total(manifest.bytes()));
-    let folder = dir.join(FOLDER);
-    fs::create_dir(&folder).map_err(|error| unwritable(&folder, &error))?;
+    on_progress(UnpackProgress::Total(manifest.bytes()));
+    let database_dir = dir.join(FOLDER);
+    fs::create_dir(&database_dir).map_err(|error| write_error(&database_dir, &error))?;
     for file in &manifest.files {
-        unpacking.file(&file.path(), file.bytes, tell)?;
+        unpacker.file(&file.path(), file.bytes, on_progress)?;
     }
-    let received = unpacking.sums.clone();
-    let sent = Sums::parse(&unpacking.list(SUMS)?).map_err(|error| damaged(error.to_string()))?;
+    let received = unpacker.sums.clone();
+    let sent =
+        Sums::parse(&unpacker.metadata_file(SUMS)?).map_err(|error| corrupt(error.to_string()))?;
     for path in manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]) {
         if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "{path} does not have the checksum that it was sent with"
             )));
         }
     }
-    match unpacking.entries.next() {
+    match unpacker.entries.next() {
         None => Ok(manifest),
-        Some(_) => Err(damaged("more follows its last entry".into())),
+        Some(_) => Err(corrupt("more follows its last entry".into())),
     }
 }
 
-struct Unpacking<'a, R: Read> {
+struct Unpacker<'a, R: Read> {
     entries: Entries<'a, R>,
     dir: &'a Path,
     sums: Sums,
 }
 
-impl<'a, R: Read> Unpacking<'a, R> {
+impl<'a, R: Read> Unpacker<'a, R> {
     /// The next entry, which must have this name.
     fn next(&mut self, path: &str) -> Result<Entry<'a, R>, Fatal> {
         let entry = match self.entries.next() {
-            Some(entry) => entry.map_err(broken_off)?,
-            None => return Err(broken_off(io::ErrorKind::UnexpectedEof.into())),
+            Some(entry) => entry.map_err(interrupted)?,
+            None => return Err(interrupted(io::ErrorKind::UnexpectedEof.into())),
         };
         let found = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if found != path || !entry.header().entry_type().is_file() {
-            return Err(damaged(format!("{found:?} came where {path} should")));
+            return Err(corrupt(format!("{found:?} came where {path} should")));
         }
         Ok(entry)
     }
 
     /// Takes an entry that says something of the others, and keeps it.
-    fn list(&mut self, path: &str) -> Result<Vec<u8>, Fatal> {
+    fn metadata_file(&mut self, path: &str) -> Result<Vec<u8>, Fatal> {
         let mut entry = self.next(path)?;
         if entry.size() > BACKUP_LIST_BYTES_MAX {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "{path} has {} bytes; the limit is {BACKUP_LIST_BYTES_MAX}",
                 entry.size()
             )));
         }
         let mut bytes = Vec::new();
-        entry.read_to_end(&mut bytes).map_err(broken_off)?;
+        entry.read_to_end(&mut bytes).map_err(interrupted)?;
         let target = self.dir.join(path);
         let written = File::create_new(&target)
             .and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
-        written.map_err(|error| unwritable(&target, &error))?;
-        let mut summing = Summing::default();
-        summing.update(&bytes);
-        self.sums.add(path, summing.finish());
+        written.map_err(|error| write_error(&target, &error))?;
+        let mut hasher = Summing::default();
+        hasher.update(&bytes);
+        self.sums.add(path, hasher.finish());
         Ok(bytes)
     }
 
-    fn file(&mut self, path: &str, bytes: u64, tell: &mut dyn FnMut(Step)) -> Result<(), Fatal> {
+    fn file(
+        &mut self,
+        path: &str,
+        bytes: u64,
+        on_progress: &mut dyn FnMut(UnpackProgress),
+    ) -> Result<(), Fatal> {
         let mut entry = self.next(path)?;
         if entry.size() != bytes {
-            return Err(damaged(format!("{path} comes with {} bytes, not {bytes}", entry.size())));
+            return Err(corrupt(format!("{path} comes with {} bytes, not {bytes}", entry.size())));
         }
         let target = self.dir.join(path);
-        let failed = |error: io::Error| unwritable(&target, &error);
+        let failed = |error: io::Error| write_error(&target, &error);
         let mut file = File::create_new(&target).map_err(failed)?;
-        let mut summing = Summing::default();
-        let mut piece = vec![0; BACKUP_PIECE_BYTES];
+        let mut hasher = Summing::default();
+        let mut buffer = vec![0; BACKUP_PIECE_BYTES];
         loop {
-            let length = entry.read(&mut piece).map_err(broken_off)?;
+            let length = entry.read(&mut buffer).map_err(interrupted)?;
             if length == 0 {
                 break;
             }
-            let part = piece.get(..length).unwrap_or_default();
-            summing.update(part);
+            let part = buffer.get(..length).unwrap_or_default();
+            hasher.update(part);
             file.write_all(part).map_err(failed)?;
-            tell(Step::Received(length as u64));
+            on_progress(UnpackProgress::Received(length as u64));
         }
-        self.sums.add(path, summing.finish());
+        self.sums.add(path, hasher.finish());
         // One file after the other: a sync of all at the end would keep the disk from everybody else.
         file.sync_all().map_err(failed)
     }
 }
 
-fn broken_off(error: io::Error) -> Fatal {
+fn interrupted(error: io::Error) -> Fatal {
     Fatal::new(
         Exit::Error,
         format!(
@@ -133,14 +139,14 @@ fn broken_off(error: io::Error) -> Fatal {
     )
 }
 
-fn damaged(reason: String) -> Fatal {
+fn corrupt(reason: String) -> Fatal {
     Fatal::new(
-        Exit::Damaged,
+        Exit::Corrupt,
         format!("the backup arrived damaged: {reason}; what had come was removed. Try again"),
     )
 }
 
-fn unwritable(path: &Path, error: &io::Error) -> Fatal {
+fn write_error(path: &Path, error: &io::Error) -> Fatal {
     Fatal::new(
         Exit::DataDir,
         format!("{} can't be written: {error}; what had come was removed", path.display()),
@@ -154,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_extended_header_of_any_length_is_refused_unread() {
+    fn extended_header_is_rejected_without_being_read() {
         for kind in [EntryType::GNULongName, EntryType::XHeader] {
             let mut header = Header::new_gnu();
             header.set_path("././@LongLink").expect("a short name");

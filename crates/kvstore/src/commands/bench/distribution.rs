@@ -11,7 +11,7 @@ use serde::Serialize;
 /// YCSB's constant: the larger, the more of the load goes to few records.
 const THETA: f64 = 0.99;
 /// Items that ranks of the scattered zipfian are drawn from.
-const SCATTERED_ITEMS: u64 = 10_000_000_000;
+const SCRAMBLED_ITEMS: u64 = 10_000_000_000;
 /// Terms of the zeta function that are added one by one; the rest follows from an integral.
 const EXACT_TERMS: u64 = 10_000;
 
@@ -38,36 +38,36 @@ impl Distribution {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Chooser {
+pub(super) struct KeyChooser {
     records: u64,
-    shape: Shape,
+    sampler: Sampler,
 }
 
 #[derive(Debug, Clone)]
-enum Shape {
-    Scattered(Zipfian),
+enum Sampler {
+    Scrambled(Zipfian),
     Uniform,
     Latest(Zipfian),
 }
 
-impl Chooser {
+impl KeyChooser {
     /// Chooses among so many records, at least one.
     pub(super) fn new(distribution: Distribution, records: u64) -> Self {
         let records = records.max(1);
-        let shape = match distribution {
-            Distribution::Zipfian => Shape::Scattered(Zipfian::new(SCATTERED_ITEMS)),
-            Distribution::Uniform => Shape::Uniform,
-            Distribution::Latest => Shape::Latest(Zipfian::new(records)),
+        let sampler = match distribution {
+            Distribution::Zipfian => Sampler::Scrambled(Zipfian::new(SCRAMBLED_ITEMS)),
+            Distribution::Uniform => Sampler::Uniform,
+            Distribution::Latest => Sampler::Latest(Zipfian::new(records)),
         };
-        Self { records, shape }
+        Self { records, sampler }
     }
 
     /// The number of a record. `count` is how many there are now, those inserted since included.
     pub(super) fn draw(&self, count: u64, random: &mut impl Rng) -> u64 {
-        match &self.shape {
-            Shape::Scattered(zipfian) => scatter(zipfian.draw(random)) % self.records,
-            Shape::Uniform => random.random_range(0..self.records),
-            Shape::Latest(zipfian) => count.max(self.records) - 1 - zipfian.draw(random),
+        match &self.sampler {
+            Sampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,
+            Sampler::Uniform => random.random_range(0..self.records),
+            Sampler::Latest(zipfian) => count.max(self.records) - 1 - zipfian.draw(random),
         }
     }
 }
@@ -116,7 +116,7 @@ fn zeta(items: u64) -> f64 {
 }
 
 /// Puts numbers in another order, no two at one place, as SplitMix64 does (Steele, Lea, Flood, OOPSLA 2014).
-pub(super) const fn scatter(number: u64) -> u64 {
+pub(super) const fn scramble(number: u64) -> u64 {
     let number = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -135,7 +135,7 @@ mod tests {
     const DRAWS: usize = 200_000;
 
     fn drawn(distribution: Distribution, count: u64, seed: u64) -> Vec<u64> {
-        let chooser = Chooser::new(distribution, RECORDS);
+        let chooser = KeyChooser::new(distribution, RECORDS);
         let mut random = StdRng::seed_from_u64(seed);
         (0..DRAWS).map(|_| chooser.draw(count, &mut random)).collect()
     }
@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_always_draws_the_same_and_all_lie_within_the_records() {
+    fn samples_are_deterministic_and_in_range() {
         for distribution in Distribution::value_variants() {
             let first = drawn(*distribution, RECORDS, 3);
             assert_eq!(first, drawn(*distribution, RECORDS, 3), "{distribution:?}");
             assert_ne!(first, drawn(*distribution, RECORDS, 4), "{distribution:?}");
             assert!(first.iter().all(|number| *number < RECORDS), "{distribution:?}");
             for records in [1, 2, 3] {
-                let chooser = Chooser::new(*distribution, records);
+                let chooser = KeyChooser::new(*distribution, records);
                 let mut random = StdRng::seed_from_u64(3);
                 assert!(
                     (0..1_000).all(|_| chooser.draw(records, &mut random) < records),
@@ -173,34 +173,34 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_is_the_one_that_ycsb_was_measured_with() {
+    fn zeta_matches_the_ycsb_constant() {
         assert!(
-            (zeta(SCATTERED_ITEMS) - 26.469_028_201_783_02).abs() < 1e-6,
+            (zeta(SCRAMBLED_ITEMS) - 26.469_028_201_783_02).abs() < 1e-6,
             "{}",
-            zeta(SCATTERED_ITEMS)
+            zeta(SCRAMBLED_ITEMS)
         );
         let slow: f64 = (1..=100_000_u64).map(|item| (item as f64).powf(-THETA)).sum();
         assert!((zeta(100_000) - slow).abs() < 1e-9, "{} and {slow}", zeta(100_000));
     }
 
     #[test]
-    fn the_most_popular_record_has_the_zipfians_share_and_lies_anywhere() {
+    fn hottest_records_are_scrambled_and_have_zipfian_shares() {
         let shares = shares(&drawn(Distribution::Zipfian, RECORDS, 5));
         // The first rank's own, and its part of what the many low ranks scatter over all records.
         let (first, second) =
-            (1.0 / zeta(SCATTERED_ITEMS), 1.0 / zeta(SCATTERED_ITEMS) / 2.0_f64.powf(THETA));
+            (1.0 / zeta(SCRAMBLED_ITEMS), 1.0 / zeta(SCRAMBLED_ITEMS) / 2.0_f64.powf(THETA));
         assert!((shares[0].1 - first).abs() < 0.004, "{:?}, where {first} was expected", shares[0]);
         assert!(
             (shares[1].1 - second).abs() < 0.004,
             "{:?}, where {second} was expected",
             shares[1]
         );
-        assert_eq!((shares[0].0, shares[1].0), (scatter(0) % RECORDS, scatter(1) % RECORDS));
+        assert_eq!((shares[0].0, shares[1].0), (scramble(0) % RECORDS, scramble(1) % RECORDS));
         assert!(shares.len() > 900, "only {} of {RECORDS} records were ever drawn", shares.len());
     }
 
     #[test]
-    fn the_latest_are_the_ones_inserted_last() {
+    fn latest_distribution_prefers_recent_inserts() {
         let count = RECORDS + 50;
         let drawn = drawn(Distribution::Latest, count, 5);
         let shares = shares(&drawn);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_uniform_prefers_none() {
+    fn uniform_distribution_is_unbiased() {
         let shares = shares(&drawn(Distribution::Uniform, RECORDS, 5));
         assert_eq!(shares.len() as u64, RECORDS);
         assert!(
@@ -222,8 +222,8 @@ mod tests {
     }
 
     #[test]
-    fn no_two_numbers_are_scattered_to_one_place() {
-        let places: std::collections::BTreeSet<_> = (0..100_000).map(scatter).collect();
-        assert_eq!(places.len(), 100_000);
+    fn scramble_has_no_collisions() {
+        let outputs: std::collections::BTreeSet<_> = (0..100_000).map(scramble).collect();
+        assert_eq!(outputs.len(), 100_000);
     }
 }

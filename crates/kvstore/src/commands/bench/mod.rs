@@ -1,15 +1,16 @@
 //! `kvstore bench`: YCSB's core workloads against a running server, through the client alone.
 //!
-//! `records.rs` loads and deletes, `run.rs` does the operations at the `pace.rs`, each of a kind (`workload.rs`) on a record
-//! (`distribution.rs`); `tally.rs` counts and `report.rs` tells. Nothing but records under the prefix is ever written or deleted.
+//! `records.rs` loads and deletes, `run.rs` does the operations at the `pace.rs`, each of a kind
+//! (`workload.rs`) on a record (`distribution.rs`); `stats.rs` counts and `report.rs` tells.
+//! Nothing but records under the prefix is ever written or deleted.
 
 mod distribution;
 mod operation;
-mod pace;
+mod pacer;
 mod records;
 mod report;
 mod run;
-mod tally;
+mod stats;
 mod workload;
 
 use std::{
@@ -26,12 +27,12 @@ use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    distribution::{Chooser, Distribution},
-    pace::Limit,
-    records::{Found, Records},
-    report::{Head, Load, Pacing, Report},
-    run::Plan,
-    tally::Outcome,
+    distribution::{Distribution, KeyChooser},
+    pacer::RunLimit,
+    records::{PrefixContents, Records},
+    report::{LoadReport, Pacing, Report, ReportHeader},
+    run::BenchPlan,
+    stats::BenchOutcome,
     workload::Workload,
 };
 use crate::{
@@ -140,12 +141,12 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     }
 }
 
-struct Session {
+struct BenchSession {
     signals: Signals,
     /// By a first signal.
     stop: CancellationToken,
     /// A second signal came: nothing more is done.
-    left: bool,
+    aborted: bool,
     client: Client,
     clients: Vec<Client>,
     records: Arc<Records>,
@@ -164,14 +165,15 @@ impl Bench {
         self.prepare(&client, &records).await?;
         // Each connection has a client of its own, whose pool then holds one connection.
         // A repeat would hide a failure in a latency.
-        let unrepeating =
+        let client_without_retries =
             |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
-        let clients = (0..self.connections).map(unrepeating).collect::<anyhow::Result<_>>()?;
+        let clients =
+            (0..self.connections).map(client_without_retries).collect::<anyhow::Result<_>>()?;
         let signals = Signals::register().context("signals can't be caught")?;
-        let mut session = Session {
+        let mut session = BenchSession {
             signals,
             stop: CancellationToken::new(),
-            left: false,
+            aborted: false,
             client,
             clients,
             records,
@@ -186,12 +188,16 @@ impl Bench {
         });
         match measured {
             Ok(measured) => {
-                let exit = self.tell(&session, measured)?;
+                let exit = self.print_report(&session, measured)?;
                 deleted.map(|()| exit)
             }
             Err(error) => {
-                if let Err(left) = deleted {
-                    writeln!(io::stderr(), "{}", escape_for_terminal(&format!("{left:#}")))?;
+                if let Err(cleanup_error) = deleted {
+                    writeln!(
+                        io::stderr(),
+                        "{}",
+                        escape_for_terminal(&format!("{cleanup_error:#}"))
+                    )?;
                 }
                 Err(error)
             }
@@ -203,15 +209,15 @@ impl Bench {
         if self.no_load {
             return records.expect_loaded(client).await;
         }
-        match records.find(client).await? {
-            Found::Nothing => Ok(()),
-            Found::Records if self.replace => Ok(()),
-            Found::Records => bail!(
+        match records.inspect_prefix(client).await? {
+            PrefixContents::Nothing => Ok(()),
+            PrefixContents::Records if self.replace => Ok(()),
+            PrefixContents::Records => bail!(
                 "an earlier run left records under {:?}; use them with --no-load, load over them with --replace (and delete them at \
                 the end), or name another --prefix",
                 self.prefix
             ),
-            Found::Foreign(key) => {
+            PrefixContents::Foreign(key) => {
                 bail!(
                     "there are keys under {:?} that this did not load ({:?}); name another --prefix",
                     self.prefix,
@@ -224,19 +230,19 @@ impl Bench {
     /// Loads and runs. `None` where it was stopped before the run.
     async fn measure(
         &self,
-        session: &mut Session,
-    ) -> anyhow::Result<Option<(Option<Load>, Outcome)>> {
+        session: &mut BenchSession,
+    ) -> anyhow::Result<Option<(Option<LoadReport>, BenchOutcome)>> {
         let load = if self.no_load { None } else { Some(session.load(self.records).await?) };
         if session.stop.is_cancelled() {
             return Ok(None);
         }
-        let plan = Plan {
+        let plan = BenchPlan {
             workload: self.workload,
-            chooser: Chooser::new(self.distribution, self.records),
+            chooser: KeyChooser::new(self.distribution, self.records),
             records: Arc::clone(&session.records),
             limit: self
                 .operations
-                .map_or(Limit::Time(Duration::from_secs(self.seconds)), Limit::Operations),
+                .map_or(RunLimit::Time(Duration::from_secs(self.seconds)), RunLimit::Operations),
             rate: self.rate.map(f64::from),
             seed: self.seed,
         };
@@ -244,17 +250,17 @@ impl Bench {
         Ok(Some((load, outcome)))
     }
 
-    fn tell(
+    fn print_report(
         &self,
-        session: &Session,
-        measured: Option<(Option<Load>, Outcome)>,
+        session: &BenchSession,
+        measured: Option<(Option<LoadReport>, BenchOutcome)>,
     ) -> anyhow::Result<Exit> {
         let interrupted = session.stop.is_cancelled();
         let Some((load, outcome)) = measured else {
             writeln!(io::stderr(), "interrupted while loading; nothing was measured")?;
-            return Ok(Exit::Killed);
+            return Ok(Exit::Interrupted);
         };
-        let head = Head {
+        let header = ReportHeader {
             url: session.client.url().to_owned(),
             workload: self.workload,
             distribution: self.distribution,
@@ -267,7 +273,7 @@ impl Bench {
             interrupted,
             load,
         };
-        let report = Report::new(head, &outcome);
+        let report = Report::new(header, &outcome);
         if self.answer.is_json() {
             output::print_document(&report)?;
         } else {
@@ -275,54 +281,54 @@ impl Bench {
         }
         Ok(match (report.all_failed(), interrupted) {
             (true, _) => Exit::Error,
-            (false, true) => Exit::Killed,
+            (false, true) => Exit::Interrupted,
             (false, false) => Exit::Ok,
         })
     }
 }
 
-impl Session {
-    async fn load(&mut self, records: u64) -> anyhow::Result<Load> {
+impl BenchSession {
+    async fn load(&mut self, records: u64) -> anyhow::Result<LoadReport> {
         let bar = bar::counted(records, "loading");
-        let begun = Instant::now();
-        let (stop, all, clients) =
+        let started = Instant::now();
+        let (stop, dataset, clients) =
             (self.stop.clone(), Arc::clone(&self.records), self.clients.clone());
-        let loaded = self.drive(all.load(&clients, &bar, &stop)).await;
+        let loaded = self.await_with_signals(dataset.load(&clients, &bar, &stop)).await;
         bar.finish_and_clear();
-        Ok(Load::new(loaded?, begun.elapsed()))
+        Ok(LoadReport::new(loaded?, started.elapsed()))
     }
 
-    async fn run(&mut self, plan: &Plan) -> anyhow::Result<Outcome> {
+    async fn run(&mut self, plan: &BenchPlan) -> anyhow::Result<BenchOutcome> {
         let bar = bar::message();
         let (stop, clients) = (self.stop.clone(), self.clients.clone());
-        let outcome = self.drive(plan.run(&clients, &bar, &stop)).await;
+        let outcome = self.await_with_signals(plan.run(&clients, &bar, &stop)).await;
         bar.finish_and_clear();
         outcome
     }
 
     /// Deletes what was loaded and inserted. A signal ends this too; then some of it is left.
     async fn delete(&mut self) -> anyhow::Result<()> {
-        if self.left {
+        if self.aborted {
             bail!("they were not deleted");
         }
         let bar = bar::counted(self.records.count(), "deleting");
         let (records, client) = (Arc::clone(&self.records), self.client.clone());
         let stopped = std::mem::replace(&mut self.stop, CancellationToken::new());
         let stop = self.stop.clone();
-        let deleted = self.drive(records.delete(&client, &bar, &stop)).await;
+        let deleted = self.await_with_signals(records.delete(&client, &bar, &stop)).await;
         bar.finish_and_clear();
-        let cut_short = self.stop.is_cancelled();
+        let interrupted = self.stop.is_cancelled();
         self.stop = stopped;
         deleted?;
-        if cut_short {
+        if interrupted {
             self.stop.cancel();
-            return Err(Fatal::new(Exit::Killed, "interrupted while deleting").into());
+            return Err(Fatal::new(Exit::Interrupted, "interrupted while deleting").into());
         }
         Ok(())
     }
 
     /// Waits for a piece of work. The first signal asks it to stop, the second one leaves it.
-    async fn drive<T>(
+    async fn await_with_signals<T>(
         &mut self,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
@@ -332,8 +338,8 @@ impl Session {
                 biased;
                 _ = self.signals.next() => {
                     if self.stop.is_cancelled() {
-                        self.left = true;
-                        return Err(Fatal::new(Exit::Killed, "a second signal ended it at once").into());
+                        self.aborted = true;
+                        return Err(Fatal::new(Exit::Interrupted, "a second signal ended it at once").into());
                     }
                     self.stop.cancel();
                 }

@@ -5,7 +5,7 @@ use kvstore_client::{Client, ClientError, PageQuery, PutOptions};
 use kvstore_types::{Condition, Key};
 use rand::Rng;
 
-use super::{distribution::Chooser, records::Records, workload::Kind};
+use super::{distribution::KeyChooser, records::Records, workload::OperationKind};
 
 /// Entries that a scan asks for, at most.
 const SCAN_ENTRIES_MAX: usize = 100;
@@ -14,13 +14,13 @@ const ATTEMPTS_MAX: u64 = 100;
 
 /// What an operation did, beside its time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Done {
+pub(super) struct OperationCounts {
     pub(super) retries: u64,
     pub(super) entries: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct OperationFailure {
     /// What such failures are counted under.
     pub(super) kind: String,
     pub(super) text: String,
@@ -29,25 +29,28 @@ pub(super) struct Failure {
 
 /// Does an operation on a record of its choice.
 pub(super) async fn perform(
-    kind: Kind,
+    kind: OperationKind,
     client: &Client,
     records: &Records,
-    chooser: &Chooser,
+    chooser: &KeyChooser,
     random: &mut impl Rng,
-) -> Result<Done, Failure> {
-    let number =
-        if kind == Kind::Insert { records.next() } else { chooser.draw(records.count(), random) };
+) -> Result<OperationCounts, OperationFailure> {
+    let number = if kind == OperationKind::Insert {
+        records.next()
+    } else {
+        chooser.draw(records.count(), random)
+    };
     let key = records.key(number)?;
     match kind {
-        Kind::Read => {
-            client.get_raw(&key).await?.ok_or_else(|| Failure::absent(&key))?;
-            Ok(Done::default())
+        OperationKind::Read => {
+            client.get_raw(&key).await?.ok_or_else(|| OperationFailure::not_found(&key))?;
+            Ok(OperationCounts::default())
         }
-        Kind::Update | Kind::Insert => {
+        OperationKind::Update | OperationKind::Insert => {
             client.put(&key, records.value(random), &PutOptions::default()).await?;
-            Ok(Done::default())
+            Ok(OperationCounts::default())
         }
-        Kind::Scan => {
+        OperationKind::Scan => {
             let query = PageQuery {
                 start: Some(key),
                 prefix: Some(records.prefix().to_owned()),
@@ -56,9 +59,9 @@ pub(super) async fn perform(
             };
             let entries =
                 client.pages(&query).next_page().await?.map_or(0, |entries| entries.len());
-            Ok(Done { entries: entries as u64, retries: 0 })
+            Ok(OperationCounts { entries: entries as u64, retries: 0 })
         }
-        Kind::ReadModifyWrite => read_modify_write(client, &key, records, random).await,
+        OperationKind::ReadModifyWrite => read_modify_write(client, &key, records, random).await,
     }
 }
 
@@ -68,12 +71,12 @@ async fn read_modify_write(
     key: &Key,
     records: &Records,
     random: &mut impl Rng,
-) -> Result<Done, Failure> {
-    let mut retries = Retries(0);
+) -> Result<OperationCounts, OperationFailure> {
+    let mut retries = RetryCounter(0);
     loop {
         let attempt = attempt(client, key, records.value(random)).await;
-        if let Some(settled) = retries.settle(attempt) {
-            return settled;
+        if let Some(result) = retries.resolve(attempt) {
+            return result;
         }
     }
 }
@@ -81,46 +84,53 @@ async fn read_modify_write(
 /// How one attempt of a read-modify-write ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Attempt {
-    Done,
-    CameTooLate,
+    Succeeded,
+    Conflict,
 }
 
-async fn attempt(client: &Client, key: &Key, value: Bytes) -> Result<Attempt, Failure> {
-    let read = client.get_raw(key).await?.ok_or_else(|| Failure::absent(key))?;
+async fn attempt(client: &Client, key: &Key, value: Bytes) -> Result<Attempt, OperationFailure> {
+    let read = client.get_raw(key).await?.ok_or_else(|| OperationFailure::not_found(key))?;
     let options =
         PutOptions { condition: Some(Condition::Revision(read.revision)), ..PutOptions::default() };
     match client.put(key, value, &options).await {
-        Ok(_) => Ok(Attempt::Done),
-        Err(ClientError::ConditionFailed { .. }) => Ok(Attempt::CameTooLate),
+        Ok(_) => Ok(Attempt::Succeeded),
+        Err(ClientError::ConditionFailed { .. }) => Ok(Attempt::Conflict),
         Err(error) => Err(error.into()),
     }
 }
 
 /// How often another write came between.
-struct Retries(u64);
+struct RetryCounter(u64);
 
-impl Retries {
+impl RetryCounter {
     /// What an attempt makes of the operation; `None` where it is to begin again.
-    fn settle(&mut self, attempt: Result<Attempt, Failure>) -> Option<Result<Done, Failure>> {
+    fn resolve(
+        &mut self,
+        attempt: Result<Attempt, OperationFailure>,
+    ) -> Option<Result<OperationCounts, OperationFailure>> {
         match attempt {
-            Ok(Attempt::Done) => Some(Ok(Done { retries: self.0, entries: 0 })),
-            Ok(Attempt::CameTooLate) if self.0 + 1 < ATTEMPTS_MAX => {
+            Ok(Attempt::Succeeded) => Some(Ok(OperationCounts { retries: self.0, entries: 0 })),
+            Ok(Attempt::Conflict) if self.0 + 1 < ATTEMPTS_MAX => {
                 self.0 += 1;
                 None
             }
-            Ok(Attempt::CameTooLate) => {
+            Ok(Attempt::Conflict) => {
                 let text = format!(
                     "another write came between {ATTEMPTS_MAX} times; use fewer connections or more records"
                 );
-                Some(Err(Failure { kind: "condition failed".into(), text, retries: self.0 }))
+                Some(Err(OperationFailure {
+                    kind: "condition failed".into(),
+                    text,
+                    retries: self.0,
+                }))
             }
-            Err(failure) => Some(Err(Failure { retries: self.0, ..failure })),
+            Err(failure) => Some(Err(OperationFailure { retries: self.0, ..failure })),
         }
     }
 }
 
-impl Failure {
-    fn absent(key: &Key) -> Self {
+impl OperationFailure {
+    fn not_found(key: &Key) -> Self {
         let text = format!(
             "the record {:?} is not there; was it deleted meanwhile, or are there fewer --records?",
             key.as_str()
@@ -129,7 +139,7 @@ impl Failure {
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for OperationFailure {
     fn from(error: ClientError) -> Self {
         let kind = match (&error, error.status()) {
             (_, Some(status)) => format!("HTTP {status}"),
@@ -145,34 +155,33 @@ impl From<ClientError> for Failure {
 mod tests {
     use super::*;
 
-    fn run(mut answers: impl FnMut(u64) -> Result<Attempt, Failure>) -> Result<Done, Failure> {
-        let mut retries = Retries(0);
-        (1..).find_map(|attempt| retries.settle(answers(attempt))).expect("an end")
+    fn run(
+        mut outcomes: impl FnMut(u64) -> Result<Attempt, OperationFailure>,
+    ) -> Result<OperationCounts, OperationFailure> {
+        let mut retries = RetryCounter(0);
+        (1..).find_map(|attempt| retries.resolve(outcomes(attempt))).expect("an end")
     }
 
     #[test]
-    fn a_write_that_came_too_late_is_done_again_and_counted() {
-        let too_late_until = |last: u64| {
-            move |attempt| Ok(if attempt < last { Attempt::CameTooLate } else { Attempt::Done })
+    fn conflicting_write_is_retried_and_counted() {
+        let conflict_until = |last: u64| {
+            move |attempt| Ok(if attempt < last { Attempt::Conflict } else { Attempt::Succeeded })
         };
-        assert_eq!(run(too_late_until(1)), Ok(Done { retries: 0, entries: 0 }));
-        assert_eq!(run(too_late_until(4)), Ok(Done { retries: 3, entries: 0 }));
-        let given_up = run(too_late_until(u64::MAX)).expect_err("nobody gets through");
+        assert_eq!(run(conflict_until(1)), Ok(OperationCounts { retries: 0, entries: 0 }));
+        assert_eq!(run(conflict_until(4)), Ok(OperationCounts { retries: 3, entries: 0 }));
+        let exhausted = run(conflict_until(u64::MAX)).expect_err("nobody gets through");
         assert_eq!(
-            (given_up.kind.as_str(), given_up.retries),
+            (exhausted.kind.as_str(), exhausted.retries),
             ("condition failed", ATTEMPTS_MAX - 1)
         );
     }
 
     #[test]
-    fn an_error_ends_the_attempts_and_keeps_their_count() {
+    fn error_stops_retries_and_keeps_the_retry_count() {
         let key = Key::new("k").expect("a key");
-        let failed =
-            run(
-                |attempt| {
-                    if attempt < 3 { Ok(Attempt::CameTooLate) } else { Err(Failure::absent(&key)) }
-                },
-            );
+        let failed = run(|attempt| {
+            if attempt < 3 { Ok(Attempt::Conflict) } else { Err(OperationFailure::not_found(&key)) }
+        });
         let failed = failed.expect_err("the key is absent");
         assert_eq!((failed.kind.as_str(), failed.retries), ("absent", 2));
     }

@@ -18,20 +18,20 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::distribution::scatter;
+use super::distribution::scramble;
 use crate::client_args::server::explain;
 
 /// What follows the prefix in a key.
-const NAME: &str = "user";
+const KEY_STEM: &str = "user";
 /// Digits after it.
-const DIGITS: usize = 16;
+const KEY_DIGITS: usize = 16;
 /// Random bytes beyond a value's, so that values differ.
-const SPARE_BYTES: usize = 64 << 10;
+const EXTRA_RANDOM_BYTES: usize = 64 << 10;
 const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
 /// Batches that are loaded at one time, at most.
-const BATCHES_UNDER_WAY_MAX: usize = 16;
+const BATCHES_IN_FLIGHT_MAX: usize = 16;
 /// Deletes that are under way at one time.
-const DELETES_UNDER_WAY: usize = 64;
+const DELETES_IN_FLIGHT: usize = 64;
 /// Times that a request of loading or deleting is sent.
 const ATTEMPTS_MAX: u32 = 5;
 
@@ -47,7 +47,7 @@ pub(super) struct Records {
 
 /// What lies under the prefix before a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum PrefixContents {
     Nothing,
     /// Only records, as a run writes them.
     Records,
@@ -60,7 +60,7 @@ impl Records {
         let mut random = StdRng::seed_from_u64(seed);
         let letter =
             |_| ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or_default();
-        let random = (0..value_bytes + SPARE_BYTES).map(letter).collect();
+        let random = (0..value_bytes + EXTRA_RANDOM_BYTES).map(letter).collect();
         Self {
             prefix: prefix.to_owned(),
             loaded,
@@ -89,21 +89,21 @@ impl Records {
 
     /// The key of a record. Neighbours by number are no neighbours by key, as in YCSB.
     pub(super) fn key(&self, number: u64) -> Result<Key, ClientError> {
-        let text = format!("{}{NAME}{:0DIGITS$x}", self.prefix, scatter(number));
+        let text = format!("{}{KEY_STEM}{:0KEY_DIGITS$x}", self.prefix, scramble(number));
         Key::new(&text).map_err(|error| ClientError::BadAnswer(error.to_string()))
     }
 
     /// A value: text that is hard to compress, and each time another one.
     pub(super) fn value(&self, random: &mut impl Rng) -> Bytes {
-        let from = random.random_range(0..=SPARE_BYTES);
+        let from = random.random_range(0..=EXTRA_RANDOM_BYTES);
         self.random.slice(from..from + self.value_bytes)
     }
 
-    fn is_ours(&self, key: &Key) -> bool {
+    fn is_record_key(&self, key: &Key) -> bool {
         let digits =
-            key.as_str().strip_prefix(&self.prefix).and_then(|rest| rest.strip_prefix(NAME));
+            key.as_str().strip_prefix(&self.prefix).and_then(|rest| rest.strip_prefix(KEY_STEM));
         digits.is_some_and(|digits| {
-            digits.len() == DIGITS
+            digits.len() == KEY_DIGITS
                 && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
         })
     }
@@ -118,15 +118,15 @@ impl Records {
     }
 
     /// Looks at every key under the prefix, up to the first one that is foreign.
-    pub(super) async fn find(&self, client: &Client) -> anyhow::Result<Found> {
+    pub(super) async fn inspect_prefix(&self, client: &Client) -> anyhow::Result<PrefixContents> {
         let mut pages = client.pages(&self.query());
-        let mut found = Found::Nothing;
+        let mut found = PrefixContents::Nothing;
         while let Some(entries) = pages.next_page().await.map_err(explain)? {
             for entry in entries {
-                if !self.is_ours(&entry.key) {
-                    return Ok(Found::Foreign(entry.key));
+                if !self.is_record_key(&entry.key) {
+                    return Ok(PrefixContents::Foreign(entry.key));
                 }
-                found = Found::Records;
+                found = PrefixContents::Records;
             }
         }
         Ok(found)
@@ -157,7 +157,7 @@ impl Records {
             .clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
         let next = Arc::new(AtomicU64::new(0));
         let mut loaders = JoinSet::new();
-        for client in clients.iter().take(BATCHES_UNDER_WAY_MAX) {
+        for client in clients.iter().take(BATCHES_IN_FLIGHT_MAX) {
             let (client, records, next, bar, stop) =
                 (client.clone(), Arc::clone(self), Arc::clone(&next), bar.clone(), stop.clone());
             loaders.spawn(async move {
@@ -190,7 +190,7 @@ impl Records {
         };
         let items: Vec<_> = (from..to).map(item).collect::<Result<_, ClientError>>()?;
         // To store the same records twice does no harm.
-        let stored = patiently(|| client.batch(&items, None)).await;
+        let stored = with_retries(|| client.batch(&items, None)).await;
         stored
             .map(drop)
             .map_err(|error| anyhow!("the records can't be loaded: {:#}", explain(error)))
@@ -206,18 +206,18 @@ impl Records {
         let mut pages = client.pages(&self.query());
         let mut deleted = 0;
         while !stop.is_cancelled()
-            && let Some(entries) = patiently_page(&mut pages).await?
+            && let Some(entries) = next_page_with_retries(&mut pages).await?
         {
             let keys: Arc<Vec<Key>> = Arc::new(
                 entries
                     .into_iter()
                     .map(|entry| entry.key)
-                    .filter(|key| self.is_ours(key))
+                    .filter(|key| self.is_record_key(key))
                     .collect(),
             );
             let next = Arc::new(AtomicU64::new(0));
             let mut deleters = JoinSet::new();
-            for _ in 0..DELETES_UNDER_WAY.min(keys.len()) {
+            for _ in 0..DELETES_IN_FLIGHT.min(keys.len()) {
                 let (client, keys, next, bar, stop) = (
                     client.clone(),
                     Arc::clone(&keys),
@@ -231,7 +231,7 @@ impl Records {
                         .get(next.fetch_add(1, Ordering::Relaxed) as usize)
                         .filter(|_| !stop.is_cancelled())
                     {
-                        patiently(|| client.delete(key, &options)).await.map_err(explain)?;
+                        with_retries(|| client.delete(key, &options)).await.map_err(explain)?;
                         deleted += 1;
                         bar.inc(1);
                     }
@@ -244,14 +244,14 @@ impl Records {
     }
 }
 
-async fn patiently_page(
+async fn next_page_with_retries(
     pages: &mut kvstore_client::Pages,
 ) -> anyhow::Result<Option<Vec<kvstore_client::Entry>>> {
     let mut attempt = 1;
     loop {
         match pages.next_page().await {
             Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => {
-                tokio::time::sleep(pause(attempt)).await
+                tokio::time::sleep(backoff(attempt)).await
             }
             page => return page.map_err(explain),
         }
@@ -260,32 +260,32 @@ async fn patiently_page(
 }
 
 /// Sends a request that may be sent again, until it is answered or was sent a few times.
-async fn patiently<T, F: Future<Output = Result<T, ClientError>>>(
+async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, ClientError> {
     let mut attempt = 1;
     loop {
         match request().await {
             Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => {
-                tokio::time::sleep(pause(attempt)).await
+                tokio::time::sleep(backoff(attempt)).await
             }
-            answer => return answer,
+            result => return result,
         }
         attempt += 1;
     }
 }
 
 /// 100 ms, doubled at each attempt.
-fn pause(attempt: u32) -> Duration {
+fn backoff(attempt: u32) -> Duration {
     Duration::from_millis(100) * 2_u32.saturating_pow(attempt.saturating_sub(1))
 }
 
 async fn sum(mut workers: JoinSet<anyhow::Result<u64>>) -> anyhow::Result<u64> {
-    let mut all = 0;
+    let mut total = 0;
     while let Some(done) = workers.join_next().await {
-        all += done.context("a worker ended")??;
+        total += done.context("a worker ended")??;
     }
-    Ok(all)
+    Ok(total)
 }
 
 #[cfg(test)]
@@ -293,10 +293,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_know_their_own_keys_and_no_others() {
+    fn only_generated_keys_are_recognized_as_records() {
         let records = Records::new("bench/", 10, 100, 1);
         for number in [0, 1, 9, u64::MAX - 1] {
-            assert!(records.is_ours(&records.key(number).expect("a key")), "{number}");
+            assert!(records.is_record_key(&records.key(number).expect("a key")), "{number}");
         }
         for foreign in [
             "bench/",
@@ -305,12 +305,12 @@ mod tests {
             "bench/user00000000000000000",
             "other/user0000000000000000",
         ] {
-            assert!(!records.is_ours(&Key::new(foreign).expect("a key")), "{foreign}");
+            assert!(!records.is_record_key(&Key::new(foreign).expect("a key")), "{foreign}");
         }
     }
 
     #[test]
-    fn values_have_the_length_that_was_asked_for_and_differ() {
+    fn values_have_the_requested_length_and_differ() {
         for bytes in [1, 100, 100_000] {
             let records = Records::new("bench/", 10, bytes, 1);
             let mut random = StdRng::seed_from_u64(1);

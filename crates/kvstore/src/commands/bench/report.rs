@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     distribution::Distribution,
-    tally::{Lane, Outcome},
+    stats::{BenchOutcome, OperationStats},
     workload::Workload,
 };
 
@@ -18,7 +18,7 @@ const BAR_COLUMNS: u64 = 40;
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     #[serde(flatten)]
-    head: Head,
+    head: ReportHeader,
     seconds: f64,
     operations: u64,
     per_second: f64,
@@ -32,7 +32,7 @@ pub(super) struct Report {
 
 /// What was asked for, and how it began.
 #[derive(Debug, Serialize)]
-pub(super) struct Head {
+pub(super) struct ReportHeader {
     pub(super) url: String,
     pub(super) workload: Workload,
     pub(super) distribution: Distribution,
@@ -48,7 +48,7 @@ pub(super) struct Head {
     pub(super) interrupted: bool,
     /// How loading went, where it was done.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) load: Option<Load>,
+    pub(super) load: Option<LoadReport>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -59,7 +59,7 @@ pub(super) enum Pacing {
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
-pub(super) struct Load {
+pub(super) struct LoadReport {
     records: u64,
     seconds: f64,
     per_second: f64,
@@ -98,25 +98,25 @@ struct Bucket {
     count: u64,
 }
 
-impl Load {
-    pub(super) fn new(records: u64, took: Duration) -> Self {
+impl LoadReport {
+    pub(super) fn new(records: u64, elapsed: Duration) -> Self {
         Self {
             records,
-            seconds: rounded(took.as_secs_f64()),
-            per_second: per_second(records, took),
+            seconds: rounded(elapsed.as_secs_f64()),
+            per_second: per_second(records, elapsed),
         }
     }
 }
 
 impl Report {
-    pub(super) fn new(head: Head, outcome: &Outcome) -> Self {
-        let Outcome { tally, took, unsent } = outcome;
-        let lanes = || tally.lanes();
-        let kinds = lanes()
-            .map(|(kind, lane)| (kind.name(), KindReport::new(kind.name(), lane, *took)))
+    pub(super) fn new(head: ReportHeader, outcome: &BenchOutcome) -> Self {
+        let BenchOutcome { stats: tally, elapsed, unsent } = outcome;
+        let by_kind = || tally.by_kind();
+        let kinds = by_kind()
+            .map(|(kind, stats)| (kind.name(), KindReport::new(kind.name(), stats, *elapsed)))
             .collect();
-        let first_errors = lanes().flat_map(|(kind, lane)| {
-            lane.errors.iter().map(move |(error, errors)| {
+        let first_errors = by_kind().flat_map(|(kind, stats)| {
+            stats.errors.iter().map(move |(error, errors)| {
                 // What a server says, and so what others stored.
                 let first = escape_for_terminal(&errors.first);
                 format!("{} × {error} ({}), first: {first}", HumanCount(errors.count), kind.name())
@@ -124,9 +124,9 @@ impl Report {
         });
         Self {
             head,
-            seconds: rounded(took.as_secs_f64()),
-            operations: tally.done(),
-            per_second: per_second(tally.done(), *took),
+            seconds: rounded(elapsed.as_secs_f64()),
+            operations: tally.succeeded(),
+            per_second: per_second(tally.succeeded(), *elapsed),
             errors: tally.failed(),
             unsent: *unsent,
             kinds,
@@ -235,8 +235,8 @@ impl Report {
 }
 
 impl KindReport {
-    fn new(name: &str, lane: &Lane, took: Duration) -> Self {
-        let latencies = &lane.latencies;
+    fn new(name: &str, stats: &OperationStats, elapsed: Duration) -> Self {
+        let latencies = &stats.latencies;
         let at = |quantile| latencies.value_at_quantile(quantile);
         let latency = Latency {
             p50: at(0.5),
@@ -247,29 +247,34 @@ impl KindReport {
         };
         Self {
             count: latencies.len(),
-            per_second: per_second(latencies.len(), took),
+            per_second: per_second(latencies.len(), elapsed),
             latency_us: (!latencies.is_empty()).then_some(latency),
-            buckets: lane
-                .octaves()
+            buckets: stats
+                .log2_buckets()
                 .into_iter()
                 .map(|(from_us, count)| Bucket { from_us, to_us: from_us * 2, count })
                 .collect(),
-            errors: lane.failed(),
-            errors_by_kind: lane
+            errors: stats.failed(),
+            errors_by_kind: stats
                 .errors
                 .iter()
                 .map(|(kind, errors)| (kind.clone(), errors.count))
                 .collect(),
-            retries: (name == "read-modify-write").then_some(lane.retries),
-            entries: (name == "scan").then_some(lane.entries),
+            retries: (name == "read-modify-write").then_some(stats.retries),
+            entries: (name == "scan").then_some(stats.entries),
         }
     }
 
     /// A bar for each bucket; nothing where nothing succeeded.
     fn histogram(&self, name: &str) -> Option<String> {
-        let most = self.buckets.iter().map(|bucket| bucket.count).max().filter(|most| *most > 0)?;
+        let max_count = self
+            .buckets
+            .iter()
+            .map(|bucket| bucket.count)
+            .max()
+            .filter(|max_count| *max_count > 0)?;
         let bars = self.buckets.iter().map(|bucket| {
-            let columns = (bucket.count * BAR_COLUMNS).div_ceil(most);
+            let columns = (bucket.count * BAR_COLUMNS).div_ceil(max_count);
             let percent = bucket.count as f64 * 100.0 / self.count.max(1) as f64;
             let range = format!("{} to {}", micros(bucket.from_us), micros(bucket.to_us));
             format!("{range:>18}  {:<40}  {percent:.2} %", "█".repeat(columns as usize))
@@ -281,9 +286,9 @@ impl KindReport {
         let latencies = self
             .latency_us
             .as_ref()
-            .map(|found| [found.p50, found.p95, found.p99, found.p999, found.max]);
-        let latencies =
-            latencies.map_or_else(|| vec!["-".to_owned(); 5], |found| found.map(micros).to_vec());
+            .map(|latency| [latency.p50, latency.p95, latency.p99, latency.p999, latency.max]);
+        let latencies = latencies
+            .map_or_else(|| vec!["-".to_owned(); 5], |latency| latency.map(micros).to_vec());
         let mut row = vec![
             name.to_owned(),
             HumanCount(self.count).to_string(),
@@ -305,8 +310,8 @@ pub(super) fn micros(micros: u64) -> String {
     }
 }
 
-fn per_second(count: u64, took: Duration) -> f64 {
-    rounded(count as f64 / took.as_secs_f64().max(0.000_001))
+fn per_second(count: u64, elapsed: Duration) -> f64 {
+    rounded(count as f64 / elapsed.as_secs_f64().max(0.000_001))
 }
 
 fn rounded(number: f64) -> f64 {
@@ -317,17 +322,17 @@ fn rounded(number: f64) -> f64 {
 mod tests {
     use super::*;
     use crate::commands::bench::{
-        operation::{Done, Failure},
-        tally::Tally,
-        workload::Kind,
+        operation::{OperationCounts, OperationFailure},
+        stats::BenchStats,
+        workload::OperationKind,
     };
 
-    fn report(results: Vec<Result<Done, Failure>>) -> Report {
-        let mut tally = Tally::new(Workload::F.mix()).expect("room");
+    fn report(results: Vec<Result<OperationCounts, OperationFailure>>) -> Report {
+        let mut tally = BenchStats::new(Workload::F.mix()).expect("room");
         for result in results {
-            tally.add(Kind::ReadModifyWrite, Duration::from_millis(3), result);
+            tally.add(OperationKind::ReadModifyWrite, Duration::from_millis(3), result);
         }
-        let head = Head {
+        let head = ReportHeader {
             url: "http://here".into(),
             workload: Workload::F,
             distribution: Distribution::Zipfian,
@@ -340,13 +345,17 @@ mod tests {
             interrupted: false,
             load: None,
         };
-        Report::new(head, &Outcome { tally, took: Duration::from_secs(2), unsent: 7 })
+        Report::new(
+            head,
+            &BenchOutcome { stats: tally, elapsed: Duration::from_secs(2), unsent: 7 },
+        )
     }
 
     #[test]
-    fn a_run_in_which_all_failed_is_told_apart_and_says_why() {
-        let failure =
-            || Err(Failure { kind: "HTTP 503".into(), text: "too busy".into(), retries: 0 });
+    fn report_detects_total_failure_and_shows_the_cause() {
+        let failure = || {
+            Err(OperationFailure { kind: "HTTP 503".into(), text: "too busy".into(), retries: 0 })
+        };
         let failed = report(vec![failure(), failure()]);
         let text = failed.text();
         assert!(
@@ -355,7 +364,7 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("7 operations were due and never sent"), "{text}");
-        let some = report(vec![failure(), Ok(Done { retries: 3, entries: 0 })]);
+        let some = report(vec![failure(), Ok(OperationCounts { retries: 3, entries: 0 })]);
         let text = some.text();
         assert!(!some.all_failed() && text.contains("3 retries"), "{text}");
         assert!(
@@ -374,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_the_unit_that_suits_them() {
+    fn durations_are_formatted_with_a_suitable_unit() {
         let shown = [0, 999, 1_000, 9_990, 12_345, 2_345_000].map(micros);
         assert_eq!(shown, ["0 µs", "999 µs", "1.00 ms", "9.99 ms", "12 ms", "2.35 s"]);
     }

@@ -14,104 +14,107 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    distribution::Chooser,
+    distribution::KeyChooser,
     operation::perform,
-    pace::{Limit, Pace},
+    pacer::{Pacer, RunLimit},
     records::Records,
     report::micros,
-    tally::{Outcome, Tally},
+    stats::{BenchOutcome, BenchStats},
     workload::Workload,
 };
 
 /// How often progress is shown.
-const TICK: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a connection stays away after a request that can't be answered now.
-const PAUSE: Duration = Duration::from_millis(50);
+const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(super) struct BenchPlan {
     pub(super) workload: Workload,
-    pub(super) chooser: Chooser,
+    pub(super) chooser: KeyChooser,
     pub(super) records: Arc<Records>,
-    pub(super) limit: Limit,
+    pub(super) limit: RunLimit,
     pub(super) rate: Option<f64>,
     pub(super) seed: u64,
 }
 
-impl Plan {
+impl BenchPlan {
     /// Runs to the end, or until it is stopped; operations under way are waited for.
     pub(super) async fn run(
         &self,
         clients: &[Client],
         bar: &ProgressBar,
         stop: &CancellationToken,
-    ) -> anyhow::Result<Outcome> {
-        let tally = Arc::new(Mutex::new(Tally::new(self.workload.mix())?));
-        let pace = Pace::start(self.limit, self.rate, clients.len())?;
+    ) -> anyhow::Result<BenchOutcome> {
+        let stats = Arc::new(Mutex::new(BenchStats::new(self.workload.mix())?));
+        let pacer = Pacer::start(self.limit, self.rate, clients.len())?;
         let mut workers = JoinSet::new();
         for (number, client) in (0_u64..).zip(clients) {
             let random = StdRng::seed_from_u64(self.seed.wrapping_add(number));
             workers.spawn(work(
                 self.clone(),
                 client.clone(),
-                Arc::clone(&pace),
-                Arc::clone(&tally),
+                Arc::clone(&pacer),
+                Arc::clone(&stats),
                 random,
             ));
         }
-        let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + TICK, TICK);
-        let mut looked = Instant::now();
+        let mut ticks = tokio::time::interval_at(
+            tokio::time::Instant::now() + PROGRESS_INTERVAL,
+            PROGRESS_INTERVAL,
+        );
+        let mut last_tick = Instant::now();
         loop {
             tokio::select! {
-                () = stop.cancelled(), if !stop.is_cancelled() => pace.stop(),
+                () = stop.cancelled(), if !stop.is_cancelled() => pacer.stop(),
                 done = workers.join_next() => match done {
                     Some(done) => done.context("a connection's task ended")?,
                     None => break,
                 },
                 _ = ticks.tick() => {
-                    let (done, p99) = tally.lock().take_recent();
-                    let rate = done as f64 / looked.elapsed().as_secs_f64().max(0.001);
-                    looked = Instant::now();
+                    let (done, p99) = stats.lock().take_recent();
+                    let rate = done as f64 / last_tick.elapsed().as_secs_f64().max(0.001);
+                    last_tick = Instant::now();
                     bar.set_message(format!("{rate:.0} operations/s now, p99 {} now", micros(p99)));
-                    self.show_position(bar, &pace, &tally);
+                    self.show_position(bar, &pacer, &stats);
                 }
             }
         }
-        let (took, unsent) = (pace.elapsed(), pace.unsent());
-        let tally = tally.lock().clone();
-        Ok(Outcome { tally, took, unsent })
+        let (elapsed, unsent) = (pacer.elapsed(), pacer.unsent());
+        let stats = stats.lock().clone();
+        Ok(BenchOutcome { stats, elapsed, unsent })
     }
 
-    fn show_position(&self, bar: &ProgressBar, pace: &Pace, tally: &Mutex<Tally>) {
+    fn show_position(&self, bar: &ProgressBar, pacer: &Pacer, stats: &Mutex<BenchStats>) {
         match self.limit {
-            Limit::Operations(operations) => {
+            RunLimit::Operations(operations) => {
                 bar.set_length(operations);
-                let tally = tally.lock();
-                bar.set_position(tally.done() + tally.failed());
+                let stats = stats.lock();
+                bar.set_position(stats.succeeded() + stats.failed());
             }
-            Limit::Time(time) => {
+            RunLimit::Time(time) => {
                 bar.set_length(time.as_millis() as u64);
-                bar.set_position(pace.elapsed().min(time).as_millis() as u64);
+                bar.set_position(pacer.elapsed().min(time).as_millis() as u64);
             }
         }
     }
 }
 
 async fn work(
-    plan: Plan,
+    plan: BenchPlan,
     client: Client,
-    pace: Arc<Pace>,
-    tally: Arc<Mutex<Tally>>,
+    pacer: Arc<Pacer>,
+    stats: Arc<Mutex<BenchStats>>,
     mut random: StdRng,
 ) {
-    while let Some(from) = pace.next().await {
+    while let Some(started) = pacer.next().await {
         let kind = plan.workload.draw(&mut random);
         let result = perform(kind, &client, &plan.records, &plan.chooser, &mut random).await;
         let failed = result.is_err();
-        tally.lock().add(kind, from.elapsed(), result);
+        stats.lock().add(kind, started.elapsed(), result);
         // A server that is gone or overloaded is not asked as fast as it refuses. In an open loop the rate sees to that.
         if failed && plan.rate.is_none() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ERROR_BACKOFF).await;
         }
     }
 }

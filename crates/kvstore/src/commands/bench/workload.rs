@@ -22,7 +22,7 @@ pub(super) enum Workload {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum OperationKind {
     Read,
     Update,
     Insert,
@@ -32,25 +32,25 @@ pub(super) enum Kind {
 
 impl Workload {
     /// The kinds of operation, each with its percentage.
-    pub(super) const fn mix(self) -> &'static [(Kind, u32)] {
+    pub(super) const fn mix(self) -> &'static [(OperationKind, u32)] {
         match self {
-            Self::A => &[(Kind::Read, 50), (Kind::Update, 50)],
-            Self::B => &[(Kind::Read, 95), (Kind::Update, 5)],
-            Self::C => &[(Kind::Read, 100)],
-            Self::E => &[(Kind::Scan, 95), (Kind::Insert, 5)],
-            Self::F => &[(Kind::Read, 50), (Kind::ReadModifyWrite, 50)],
+            Self::A => &[(OperationKind::Read, 50), (OperationKind::Update, 50)],
+            Self::B => &[(OperationKind::Read, 95), (OperationKind::Update, 5)],
+            Self::C => &[(OperationKind::Read, 100)],
+            Self::E => &[(OperationKind::Scan, 95), (OperationKind::Insert, 5)],
+            Self::F => &[(OperationKind::Read, 50), (OperationKind::ReadModifyWrite, 50)],
         }
     }
 
-    pub(super) fn draw(self, random: &mut impl Rng) -> Kind {
-        let mut left = random.random_range(0..100);
+    pub(super) fn draw(self, random: &mut impl Rng) -> OperationKind {
+        let mut remaining = random.random_range(0..100);
         for (kind, percent) in self.mix() {
-            if left < *percent {
+            if remaining < *percent {
                 return *kind;
             }
-            left -= percent;
+            remaining -= percent;
         }
-        Kind::Read
+        OperationKind::Read
     }
 
     /// Its letter, as YCSB names it.
@@ -65,7 +65,7 @@ impl Workload {
     }
 }
 
-impl Kind {
+impl OperationKind {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_drawn_as_often_as_the_mix_says() {
+    fn operation_frequencies_match_the_mix() {
         const DRAWS: u32 = 100_000;
         for workload in Workload::value_variants() {
             assert_eq!(

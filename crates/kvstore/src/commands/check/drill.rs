@@ -7,24 +7,24 @@ use std::{
 };
 
 use indicatif::HumanBytes;
-use kvstore_archive::{Wanted, time_text};
-use kvstore_embedded::{Tokens, check_embedded};
-use kvstore_objects::Place;
-use kvstore_storage::{CheckObserver as _, Checked, Clock as _, Finding, SystemClock};
-use kvstore_transfer::{Amount, Items, Total};
+use kvstore_archive::{RestoreRequest, format_time};
+use kvstore_embedded::{TokenPolicy, check_embedded};
+use kvstore_objects::ArchiveLocation;
+use kvstore_storage::{CheckObserver as _, CheckSummary, Clock as _, Finding, SystemClock};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::report::{Observer, verdict};
+use super::report::{FindingPrinter, print_summary};
 use crate::{
     commands::restore::download, error::Fatal, exit::Exit, resources::keep_files_private,
     terminal::output,
 };
 
 pub(super) async fn run(
-    location: &Place,
+    location: &ArchiveLocation,
     parent: Option<&Path>,
-    mut observer: Observer,
+    mut observer: FindingPrinter,
     started: Instant,
 ) -> anyhow::Result<Exit> {
     keep_files_private();
@@ -38,28 +38,28 @@ pub(super) async fn run(
         Fatal::new(Exit::DataDir, format!("cannot create a directory: {error}; set --temp-dir"))
     })?;
     let downloaded = tokio::select! {
-        downloaded = download(location, Wanted::default(), temporary.path(), &mut observer.progress) => downloaded?,
-        _ = interrupt.recv() => return Ok(Exit::Killed),
-        _ = terminate.recv() => return Ok(Exit::Killed),
+        downloaded = download(location, RestoreRequest::default(), temporary.path(), &mut observer.progress) => downloaded?,
+        _ = interrupt.recv() => return Ok(Exit::Interrupted),
+        _ = terminate.recv() => return Ok(Exit::Interrupted),
     };
     let restored = downloaded.map_err(Fatal::from)?;
     let position =
-        restored.sink.finish(&restored.point, Tokens::Drop).map_err(Fatal::from)?.position;
-    for what in restored.faults {
-        observer.finding(Finding { place: "the archive".into(), key: None, what });
+        restored.sink.finish(&restored.point, TokenPolicy::Drop).map_err(Fatal::from)?.position;
+    for what in restored.avoided_errors {
+        observer.finding(Finding { location: "the archive".into(), key: None, description: what });
     }
     for missing in restored.missing {
         observer.note(format!("the restored store does not contain {missing}"));
     }
-    observer.progress.begin(Items::Records, Total::Items(0));
-    observer.reached = Amount::default();
+    observer.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
+    observer.processed = ProgressAmount::default();
     let checked = check_embedded(temporary.path(), kvstore_cluster::check_log, &mut observer);
-    observer.progress.end(observer.reached);
-    if let Some(error) = observer.failed {
+    observer.progress.end(observer.processed);
+    if let Some(error) = observer.output_error {
         return Err(error.into());
     }
-    let Checked { items, bytes, .. } = checked.map_err(Fatal::from)?;
-    let (revision, last_write) = (position.revision, time_text(position.stamp));
+    let CheckSummary { items, bytes, .. } = checked.map_err(Fatal::from)?;
+    let (revision, last_write) = (position.revision, format_time(position.stamp));
     let age = SystemClock::default()
         .wall()
         .whole_seconds()
@@ -76,11 +76,11 @@ pub(super) async fn run(
             io::stdout(),
             "restored and opened revision {revision}; the last write was at {last_write}, {age} seconds ago"
         )?;
-        verdict(
+        print_summary(
             location,
             findings,
             &format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes)),
         )?;
     }
-    Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
+    Ok(if findings == 0 { Exit::Ok } else { Exit::Corrupt })
 }

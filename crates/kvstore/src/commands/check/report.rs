@@ -6,30 +6,30 @@ use std::{
 };
 
 use kvstore_storage::{CheckObserver, CheckProgress, Finding};
-use kvstore_transfer::{Amount, Total, escape};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, escape};
 
 use crate::terminal::progress::Progress;
 
 /// Prints what is found when it is found.
-pub(super) struct Observer {
+pub(super) struct FindingPrinter {
     pub(super) progress: Progress,
     pub(super) is_json: bool,
     pub(super) findings: u64,
-    pub(super) reached: Amount,
+    pub(super) processed: ProgressAmount,
     /// Nobody takes what is printed.
-    pub(super) failed: Option<io::Error>,
+    pub(super) output_error: Option<io::Error>,
 }
 
-impl Observer {
+impl FindingPrinter {
     fn line(&mut self, line: &str) {
-        if let Err(error) = self.progress.teller().suspend(|| writeln!(io::stdout(), "{line}")) {
-            self.failed.get_or_insert(error);
+        if let Err(error) = self.progress.printer().suspend(|| writeln!(io::stdout(), "{line}")) {
+            self.output_error.get_or_insert(error);
         }
     }
 }
 
-impl CheckObserver for Observer {
-    fn finding(&mut self, Finding { place, key, what }: Finding) {
+impl CheckObserver for FindingPrinter {
+    fn finding(&mut self, Finding { location: place, key, description: what }: Finding) {
         self.findings += 1;
         let (place, what) = (escape(place.as_bytes()), escape(what.as_bytes()));
         let key = key.map(|key| escape(&key));
@@ -55,14 +55,14 @@ impl CheckObserver for Observer {
     }
 
     fn progress(&mut self, progress: CheckProgress) {
-        self.reached = Amount { entries: progress.items, bytes: progress.bytes };
-        self.progress.set_total(Total::Items(progress.items_expected));
-        self.progress.at(self.reached);
+        self.processed = ProgressAmount { entries: progress.items, bytes: progress.bytes };
+        self.progress.set_total(ProgressTotal::Items(progress.items_expected));
+        self.progress.update(self.processed);
     }
 }
 
 /// The last line for people.
-pub(super) fn verdict(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
+pub(super) fn print_summary(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
     match findings {
         0 => writeln!(io::stdout(), "sound: {checked} ({read})"),
         1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read})"),

@@ -7,7 +7,7 @@ const CHECK: &str = "access";
 /// A token of fewer characters can be guessed.
 const TOKEN_CHARS_MIN: usize = 16;
 
-pub(super) fn look(settings: &Settings) -> Diagnosis {
+pub(super) fn diagnose(settings: &Settings) -> Diagnosis {
     let is_local = settings.listen.ip().is_loopback();
     match &settings.token {
         Some(token) if token.len() < TOKEN_CHARS_MIN => {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use kvstore_objects::{Fault, fault, message};
+use kvstore_objects::{StorageErrorKind, error_kind, message};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 
 use super::diagnosis::Diagnosis;
@@ -13,50 +13,50 @@ const CHECK: &str = "archive";
 const PART_BYTES: usize = 8 << 20;
 const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
-pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
-    let (place, begun) = (settings.archive_place().ok()??, Instant::now());
-    if let Err(error) = crate::serve::archive::check_place(settings) {
-        return Some(problem(&error.to_string(), Fault::Wrong));
+pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
+    let (location, started) = (settings.archive_location().ok()??, Instant::now());
+    if let Err(error) = crate::serve::archive::check_location(settings) {
+        return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured));
     }
-    let tried = match kvstore_objects::open(&place, &object_access()) {
-        Ok(store) => try_object(&*store).await,
-        Err(error) => return Some(problem(&error.to_string(), Fault::Wrong)),
+    let probed = match kvstore_objects::open(&location, &object_access()) {
+        Ok(store) => probe_object(&*store).await,
+        Err(error) => return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured)),
     };
-    Some(match tried {
+    Some(match probed {
         Ok(true) => {
             let detail = format!(
-                "an object was written, listed, read and deleted in {place}, in {:.0?}",
-                begun.elapsed()
+                "an object was written, listed, read and deleted in {location}, in {:.0?}",
+                started.elapsed()
             );
-            refusal_of_store(settings).await.map_or_else(
+            store_conflict(settings).await.map_or_else(
                 || Diagnosis::ok(CHECK, detail),
-                |refusal| problem(&refusal, Fault::Wrong),
+                |conflict| problem(&conflict, StorageErrorKind::Misconfigured),
             )
         }
         Ok(false) => {
             let detail = format!(
-                "{place} does not list an object that was just written, or gives other bytes"
+                "{location} does not list an object that was just written, or gives other bytes"
             );
             Diagnosis::problem(CHECK, detail, "choose storage that does, without a cache before it")
         }
-        Err(error) => problem(&message(&error), fault(&error)),
+        Err(error) => problem(&message(&error), error_kind(&error)),
     })
 }
 
 /// The error of a first start with this place. Not checked for a cluster, whose id is not in the identity file.
-async fn refusal_of_store(settings: &Settings) -> Option<String> {
-    let archive = crate::serve::archive::of_settings(settings)
+async fn store_conflict(settings: &Settings) -> Option<String> {
+    let archive = crate::serve::archive::from_settings(settings)
         .ok()?
         .filter(|_| matches!(settings.cluster(), Ok(None)))?;
     let names = kvstore_embedded::archive_names(&settings.data_dir);
-    kvstore_archive::admits(&archive, &names).await.err().map(|error| error.to_string())
+    kvstore_archive::validate_location(&archive, &names).await.err().map(|error| error.to_string())
 }
 
 /// Whether the place shows an object as it was written. The object is deleted also after a failure.
-async fn try_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
+async fn probe_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
     let name = Path::from(format!("kvstore-doctor-{:016x}", rand::random::<u64>()));
     store.put(&name, CONTENT.into()).await?;
-    let shown = async {
+    let verified = async {
         let is_listed = store
             .list_with_delimiter(None)
             .await?
@@ -67,9 +67,9 @@ async fn try_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
         try_multipart_upload(store, &name).await?;
         Ok(is_intact && is_listed)
     };
-    let shown = shown.await;
+    let verified = verified.await;
     let deleted = store.delete(&name).await;
-    shown.and_then(|is_shown| deleted.map(|()| is_shown))
+    verified.and_then(|is_verified| deleted.map(|()| is_verified))
 }
 
 /// Uploads one full-size part, which reveals a request size limit that small objects do not reach.
@@ -83,10 +83,12 @@ async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_st
 }
 
 /// A message has its advice after a semicolon, where it has any.
-fn problem(message: &str, fault: Fault) -> Diagnosis {
+fn problem(message: &str, fault: StorageErrorKind) -> Diagnosis {
     let (detail, advice) = message.split_once("; ").unwrap_or(match fault {
-        Fault::Wrong => (message, "correct --archive, or what the message names"),
-        Fault::Unreachable => {
+        StorageErrorKind::Misconfigured => {
+            (message, "correct --archive, or what the message names")
+        }
+        StorageErrorKind::Unreachable => {
             (message, "look at the network and the storage, and at AWS_ENDPOINT_URL")
         }
     });

@@ -11,17 +11,19 @@ const SWAP: &str = "swap";
 /// More in use than this, in bytes, and something was moved out that is needed again.
 const SWAPPED_MAX: u64 = 256 << 20;
 
-pub(super) fn look(budget_mb: u64) -> Vec<Diagnosis> {
+pub(super) fn diagnose(budget_mb: u64) -> Vec<Diagnosis> {
     let machine = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let of_group = group_limit(Path::new("/sys/fs/cgroup"), &groups);
-    let mut diagnoses = vec![budget(budget_mb << 20, kib(&machine, "MemTotal:"), of_group)];
-    diagnoses.extend(swap(kib(&machine, "SwapTotal:"), kib(&machine, "SwapFree:")));
+    let cgroup_max = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
+    let mut diagnoses =
+        vec![budget(budget_mb << 20, meminfo_bytes(&machine, "MemTotal:"), cgroup_max)];
+    diagnoses
+        .extend(swap(meminfo_bytes(&machine, "SwapTotal:"), meminfo_bytes(&machine, "SwapFree:")));
     diagnoses
 }
 
 fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
-    let (limit, whose) = match (machine, group) {
+    let (limit, source) = match (machine, group) {
         (Some(machine), Some(group)) if group < machine => {
             (group, "this process may take (cgroup)")
         }
@@ -31,13 +33,16 @@ fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
             return Diagnosis::ok(MEMORY, "how much this machine has can't be told here");
         }
     };
-    let detail =
-        format!("the budget is {} of the {} that {whose}", BinaryBytes(budget), BinaryBytes(limit));
-    let fits = limit / 4 * 3;
-    let advice = format!("give --memory-mb at most {} here", (fits >> 20).max(1));
+    let detail = format!(
+        "the budget is {} of the {} that {source}",
+        BinaryBytes(budget),
+        BinaryBytes(limit)
+    );
+    let recommended_max = limit / 4 * 3;
+    let advice = format!("give --memory-mb at most {} here", (recommended_max >> 20).max(1));
     if budget > limit {
         Diagnosis::problem(MEMORY, detail, advice)
-    } else if budget > fits {
+    } else if budget > recommended_max {
         Diagnosis::warning(MEMORY, format!("{detail}, which leaves little for the rest"), advice)
     } else {
         Diagnosis::ok(MEMORY, detail)
@@ -62,13 +67,13 @@ fn swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
 }
 
 /// A line of /proc/meminfo, in bytes.
-fn kib(meminfo: &str, name: &str) -> Option<u64> {
+fn meminfo_bytes(meminfo: &str, name: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
+    line.split_whitespace().next()?.parse::<u64>().ok().map(|size_kib| size_kib << 10)
 }
 
 /// The lowest limit of the groups that hold this process, of both versions of cgroups. `groups` is /proc/self/cgroup.
-fn group_limit(root: &Path, groups: &str) -> Option<u64> {
+fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) =
@@ -102,7 +107,7 @@ mod tests {
     use crate::commands::doctor::Level;
 
     #[test]
-    fn the_lower_of_machine_and_group_counts() {
+    fn lower_of_machine_memory_and_cgroup_limit_applies() {
         let level = |mib: u64, machine: u64, group: Option<u64>| {
             budget(mib << 20, Some(machine << 20), group.map(|mib| mib << 20)).level
         };
@@ -113,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_both_versions_of_groups_are_found_in_all_that_hold_the_process() {
+    fn v1_and_v2_limits_are_read_from_ancestor_cgroups() {
         let root = tempfile::TempDir::new().expect("a directory");
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);
@@ -122,16 +127,22 @@ mod tests {
         };
         write("system.slice/kv.service/memory.max", "max\n");
         write("system.slice/memory.max", "1000\n");
-        assert_eq!(group_limit(root.path(), "0::/system.slice/kv.service\n"), Some(1_000));
+        assert_eq!(cgroup_limit(root.path(), "0::/system.slice/kv.service\n"), Some(1_000));
         write("memory/box/memory.limit_in_bytes", "500\n");
         write("memory/memory.limit_in_bytes", "9223372036854771712\n");
-        assert_eq!(group_limit(root.path(), "4:cpu,memory:/box\n3:cpuset:/box\n0::/\n"), Some(500));
-        assert_eq!(group_limit(root.path(), "0::/elsewhere\n"), None);
+        assert_eq!(
+            cgroup_limit(root.path(), "4:cpu,memory:/box\n3:cpuset:/box\n0::/\n"),
+            Some(500)
+        );
+        assert_eq!(cgroup_limit(root.path(), "0::/elsewhere\n"), None);
     }
 
     #[test]
-    fn memory_that_was_moved_out_is_a_warning() {
-        assert_eq!(kib("MemTotal:  10 kB\nSwapTotal: 3 kB\n", "SwapTotal:"), Some(3 << 10));
+    fn high_swap_usage_is_a_warning() {
+        assert_eq!(
+            meminfo_bytes("MemTotal:  10 kB\nSwapTotal: 3 kB\n", "SwapTotal:"),
+            Some(3 << 10)
+        );
         let level = |used: u64| swap(Some(1 << 30), Some((1 << 30) - used)).expect("known").level;
         assert_eq!((level(0), level(SWAPPED_MAX + 1)), (Level::Ok, Level::Warning));
     }

@@ -14,12 +14,12 @@ const EARLIEST_MICROS: i64 = 1_767_225_600_000_000;
 const LATEST_MICROS: i64 = 4_102_444_800_000_000;
 
 /// `last_write` is when the store was last written, where that can be told.
-pub(super) fn look(last_write: Option<Timestamp>) -> Diagnosis {
+pub(super) fn diagnose(last_write: Option<Timestamp>) -> Diagnosis {
     let now = SystemClock::default().now().as_micros();
-    judge(now, synchronised(), last_write.map(Timestamp::as_micros))
+    evaluate(now, synchronized(), last_write.map(Timestamp::as_micros))
 }
 
-fn judge(now_micros: i64, synchronised: Option<bool>, written_micros: Option<i64>) -> Diagnosis {
+fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<i64>) -> Diagnosis {
     if !(EARLIEST_MICROS..LATEST_MICROS).contains(&now_micros) {
         let detail = format!(
             "it says that {} seconds have passed since 1970, which can't be",
@@ -42,7 +42,7 @@ fn judge(now_micros: i64, synchronised: Option<bool>, written_micros: Option<i64
             "set it right; until it has caught up, times to live last up to twice as long",
         );
     }
-    match synchronised {
+    match synchronized {
         Some(true) => Diagnosis::ok(CHECK, "it is plausible, and is kept right over the network"),
         Some(false) => Diagnosis::warning(
             CHECK,
@@ -57,7 +57,7 @@ fn judge(now_micros: i64, synchronised: Option<bool>, written_micros: Option<i64
 }
 
 /// What the system's time service says; `None` where there is none to ask.
-fn synchronised() -> Option<bool> {
+fn synchronized() -> Option<bool> {
     let output = Command::new("timedatectl")
         .args(["show", "--property=NTPSynchronized", "--value"])
         .output()
@@ -75,18 +75,18 @@ mod tests {
     use crate::commands::doctor::Level;
 
     #[test]
-    fn a_clock_before_this_program_or_far_after_it_is_a_problem() {
-        assert_eq!(judge(0, Some(true), None).level, Level::Problem);
-        assert_eq!(judge(EARLIEST_MICROS - 1, None, None).level, Level::Problem);
-        assert_eq!(judge(LATEST_MICROS, None, None).level, Level::Problem);
-        assert_eq!(judge(EARLIEST_MICROS, None, Some(EARLIEST_MICROS + 1)).level, Level::Ok);
-        assert_eq!(judge(EARLIEST_MICROS, Some(false), None).level, Level::Warning);
+    fn implausible_clock_is_a_problem() {
+        assert_eq!(evaluate(0, Some(true), None).level, Level::Problem);
+        assert_eq!(evaluate(EARLIEST_MICROS - 1, None, None).level, Level::Problem);
+        assert_eq!(evaluate(LATEST_MICROS, None, None).level, Level::Problem);
+        assert_eq!(evaluate(EARLIEST_MICROS, None, Some(EARLIEST_MICROS + 1)).level, Level::Ok);
+        assert_eq!(evaluate(EARLIEST_MICROS, Some(false), None).level, Level::Warning);
         let ahead = EARLIEST_MICROS + 2 * CLOCK_DOUBT_SECONDS.cast_signed() * 1_000_000;
         assert_eq!(
-            judge(EARLIEST_MICROS, Some(true), Some(ahead)).level,
+            evaluate(EARLIEST_MICROS, Some(true), Some(ahead)).level,
             Level::Warning,
             "behind the last write"
         );
-        assert_ne!(look(None).level, Level::Problem, "the clock of this machine");
+        assert_ne!(diagnose(None).level, Level::Problem, "the clock of this machine");
     }
 }

@@ -14,20 +14,20 @@ use super::{diagnosis::Diagnosis, proc};
 const CHECK: &str = "data";
 
 /// `is_serving` says that a kvstore answers at the address: then it may well hold the directory.
-pub(super) fn look(dir: &Path, is_serving: bool) -> Diagnosis {
-    let shown = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let shown = shown.display();
+pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
+    let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let path = path.display();
     let metadata = match fs::metadata(dir) {
         Ok(metadata) => metadata,
         Err(error)
             if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
         {
-            return absent(dir);
+            return diagnose_missing(dir);
         }
         Err(error) => {
             return Diagnosis::problem(
                 CHECK,
-                format!("{shown} can't be looked at: {error}"),
+                format!("{path} can't be looked at: {error}"),
                 "choose another with --data-dir",
             );
         }
@@ -35,32 +35,32 @@ pub(super) fn look(dir: &Path, is_serving: bool) -> Diagnosis {
     if !metadata.is_dir() {
         return Diagnosis::problem(
             CHECK,
-            format!("{shown} is not a directory"),
+            format!("{path} is not a directory"),
             "choose another with --data-dir",
         );
     }
     if let Err(error) = writable(dir) {
-        let (owner, me) = (metadata.uid(), geteuid().as_raw());
+        let (owner, uid) = (metadata.uid(), geteuid().as_raw());
         let detail =
-            format!("{shown} can't be written by user {me}: {error}; it belongs to user {owner}");
+            format!("{path} can't be written by user {uid}: {error}; it belongs to user {owner}");
         return Diagnosis::problem(
             CHECK,
             detail,
-            format!("serve as user {owner}, or give it to {me} with chown"),
+            format!("serve as user {owner}, or give it to {uid} with chown"),
         );
     }
     match identify(dir) {
         Ok(identity) => {
-            Diagnosis::ok(CHECK, format!("{shown} holds the store {identity} and can be written"))
+            Diagnosis::ok(CHECK, format!("{path} holds the store {identity} and can be written"))
         }
         Err(OpenError::InUse(_)) => {
             let holder = proc::holder_of_lock(&dir.join("LOCK"))
                 .map_or("another process".to_owned(), |process| process.to_string());
             if is_serving {
-                Diagnosis::ok(CHECK, format!("{shown} is in use by {holder}"))
+                Diagnosis::ok(CHECK, format!("{path} is in use by {holder}"))
             } else {
                 let detail =
-                    format!("{shown} is in use by {holder}, and no kvstore answers at the address");
+                    format!("{path} is in use by {holder}, and no kvstore answers at the address");
                 Diagnosis::problem(
                     CHECK,
                     detail,
@@ -68,7 +68,7 @@ pub(super) fn look(dir: &Path, is_serving: bool) -> Diagnosis {
                 )
             }
         }
-        Err(OpenError::NotPermitted { file, owner, user, cure }) => Diagnosis::problem(
+        Err(OpenError::NotPermitted { file, owner, user, remedy: cure }) => Diagnosis::problem(
             CHECK,
             format!(
                 "{} can't be used: it belongs to {owner}, and this runs as {user}",
@@ -76,10 +76,10 @@ pub(super) fn look(dir: &Path, is_serving: bool) -> Diagnosis {
             ),
             cure,
         ),
-        Err(OpenError::NotOurs(_)) if is_empty(dir) => {
-            Diagnosis::ok(CHECK, format!("{shown} is empty and can be written"))
+        Err(OpenError::NotADataDir(_)) if is_empty(dir) => {
+            Diagnosis::ok(CHECK, format!("{path} is empty and can be written"))
         }
-        Err(error @ OpenError::NotOurs(_)) => {
+        Err(error @ OpenError::NotADataDir(_)) => {
             Diagnosis::problem(CHECK, error.to_string(), "a store has a directory of its own")
         }
         Err(error @ OpenError::Newer { .. }) => {
@@ -91,17 +91,17 @@ pub(super) fn look(dir: &Path, is_serving: bool) -> Diagnosis {
     }
 }
 
-fn absent(dir: &Path) -> Diagnosis {
-    let shown = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let parent = existing(&shown);
-    match writable(parent).and_then(|()| takes_directories(parent)) {
+fn diagnose_missing(dir: &Path) -> Diagnosis {
+    let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let parent = nearest_existing(&path);
+    match writable(parent).and_then(|()| reject_pseudo_file_system(parent)) {
         Ok(()) => {
-            Diagnosis::ok(CHECK, format!("{} is not there yet and can be made", shown.display()))
+            Diagnosis::ok(CHECK, format!("{} is not there yet and can be made", path.display()))
         }
         Err(error) => {
             let detail = format!(
                 "{} is not there and can't be made in {}: {error}",
-                shown.display(),
+                path.display(),
                 parent.display()
             );
             Diagnosis::problem(
@@ -114,7 +114,7 @@ fn absent(dir: &Path) -> Diagnosis {
 }
 
 /// What is there of a path: it, or the nearest above it.
-pub(super) fn existing(path: &Path) -> &Path {
+pub(super) fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"))
 }
 
@@ -127,7 +127,7 @@ fn writable(dir: &Path) -> io::Result<()> {
 
 /// File systems in which the kernel shows what it knows: root may write there, and still no directory can be made for a store. The
 /// magic numbers are those of `statfs(2)`: proc, sysfs, cgroup, cgroup2, debugfs, tracefs, securityfs, configfs, devpts and bpf.
-const OF_THE_KERNEL: &[u64] = &[
+const PSEUDO_FILE_SYSTEMS: &[u64] = &[
     0x9fa0,
     0x6265_6572,
     0x0027_e0eb,
@@ -140,8 +140,8 @@ const OF_THE_KERNEL: &[u64] = &[
     0xcafe_4a11,
 ];
 
-fn takes_directories(dir: &Path) -> io::Result<()> {
-    if OF_THE_KERNEL.contains(&(statfs(dir)?.f_type as u64 & 0xffff_ffff)) {
+fn reject_pseudo_file_system(dir: &Path) -> io::Result<()> {
+    if PSEUDO_FILE_SYSTEMS.contains(&(statfs(dir)?.f_type as u64 & 0xffff_ffff)) {
         return Err(io::Error::other("it shows the kernel's own state, and keeps no files"));
     }
     Ok(())
@@ -150,7 +150,9 @@ fn takes_directories(dir: &Path) -> io::Result<()> {
 fn is_empty(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|files| {
         files.flatten().all(|file| {
-            ["LOCK", "IDENTITY.new", "lost+found"].iter().any(|ours| file.file_name() == *ours)
+            ["LOCK", "IDENTITY.new", "lost+found"]
+                .iter()
+                .any(|expected| file.file_name() == *expected)
         })
     })
 }

@@ -13,20 +13,20 @@ use crate::{
 
 const DATABASE: &str = "database";
 const TABLES: &str = "tables";
-const RIGHTS: &str = "rights";
+const PERMISSIONS: &str = "rights";
 const COMMITS: &str = "commits";
 const POOL: &str = "pool";
 const CLOCK: &str = "db clock";
 /// Older servers get no more fixes from those who make them.
-const SERVER_MIN: i64 = 140_000;
+const SERVER_VERSION_MIN: i64 = 140_000;
 /// A question to a database in the same building takes less.
-const TOOK_MAX: Duration = Duration::from_millis(10);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
 /// Apart by more, and people are misled by what they read in logs.
-const APART_MAX: Duration = Duration::from_secs(2);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
-pub(super) async fn look(settings: &Settings) -> Vec<Diagnosis> {
+pub(super) async fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
     match database::examine(settings).await {
-        Ok((place, facts)) => judge(&place, &facts, settings),
+        Ok((address, facts)) => evaluate(&address, &facts, settings),
         Err(error) => {
             let advice = "see that it runs, and that host, port, role, password, database and sslmode are right, and that it is the primary; `psql` with the same URL tells more";
             vec![Diagnosis::problem(DATABASE, format!("{error:#}"), advice)]
@@ -34,24 +34,24 @@ pub(super) async fn look(settings: &Settings) -> Vec<Diagnosis> {
     }
 }
 
-fn judge(place: &str, facts: &DatabaseFacts, settings: &Settings) -> Vec<Diagnosis> {
-    let apart = (SystemClock::default().now().as_micros() - facts.now_micros).unsigned_abs();
+fn evaluate(address: &str, facts: &DatabaseFacts, settings: &Settings) -> Vec<Diagnosis> {
+    let skew = (SystemClock::default().now().as_micros() - facts.now_micros).unsigned_abs();
     // It was read a moment ago.
-    let apart = Duration::from_micros(apart).saturating_sub(facts.age);
+    let skew = Duration::from_micros(skew).saturating_sub(facts.age);
     vec![
-        server(place, facts),
+        server(address, facts),
         tables(facts, settings.migrate),
-        rights(facts),
+        permissions(facts),
         commits(facts),
         pool(facts, settings.database_connections),
-        clock(apart),
+        clock(skew),
     ]
 }
 
-fn server(place: &str, facts: &DatabaseFacts) -> Diagnosis {
+fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
     let detail = format!(
-        "PostgreSQL {} at {place} takes the role {} and answers in {:.1?}",
-        facts.server_version, facts.role, facts.took
+        "PostgreSQL {} at {address} takes the role {} and answers in {:.1?}",
+        facts.server_version, facts.role, facts.round_trip
     );
     if !["UTF8", "SQL_ASCII"].contains(&&*facts.server_encoding) {
         let detail = format!(
@@ -67,9 +67,9 @@ fn server(place: &str, facts: &DatabaseFacts) -> Diagnosis {
             detail,
             "make room on its disk, where that is the reason, or switch the setting off",
         )
-    } else if facts.server_number < SERVER_MIN {
+    } else if facts.server_number < SERVER_VERSION_MIN {
         Diagnosis::warning(DATABASE, detail, "upgrade it: PostgreSQL before 14 gets no more fixes")
-    } else if facts.took > TOOK_MAX {
+    } else if facts.round_trip > ROUND_TRIP_MAX {
         Diagnosis::warning(
             DATABASE,
             detail,
@@ -81,7 +81,7 @@ fn server(place: &str, facts: &DatabaseFacts) -> Diagnosis {
 }
 
 fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
-    let known = facts.schema_known;
+    let known = facts.schema_supported;
     match &facts.schema {
         Err(error) => Diagnosis::problem(
             TABLES,
@@ -131,13 +131,16 @@ fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
     }
 }
 
-fn rights(facts: &DatabaseFacts) -> Diagnosis {
-    if facts.missing.is_empty() {
-        return Diagnosis::ok(RIGHTS, format!("the role {} has those that it needs", facts.role));
+fn permissions(facts: &DatabaseFacts) -> Diagnosis {
+    if facts.missing_privileges.is_empty() {
+        return Diagnosis::ok(
+            PERMISSIONS,
+            format!("the role {} has those that it needs", facts.role),
+        );
     }
-    let missing = facts.missing.join(", ");
+    let missing = facts.missing_privileges.join(", ");
     Diagnosis::problem(
-        RIGHTS,
+        PERMISSIONS,
         format!("the role {} lacks {missing}", facts.role),
         "GRANT them to it, or make it the owner of the tables",
     )
@@ -179,29 +182,29 @@ fn commits(facts: &DatabaseFacts) -> Diagnosis {
 
 fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     let wanted = i64::try_from(connections).unwrap_or(i64::MAX);
-    let of_server = facts.connections_max - facts.connections_reserved;
-    if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < of_server) {
+    let server_limit = facts.connections_max - facts.connections_reserved;
+    if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < server_limit) {
         let (role, used) = (&facts.role, facts.role_connections_used);
         let detail = format!(
             "this node takes up to {wanted} of the {limit} connections that the role {role} may have, of which {used} are used"
         );
         let raise = format!("raise the limit of the role (ALTER ROLE {role} CONNECTION LIMIT ...)");
-        return judge_pool(wanted, limit, limit - used, detail, &raise);
+        return evaluate_pool(wanted, limit, limit - used, detail, &raise);
     }
     let detail = format!(
         "this node takes up to {wanted} of {} connections, of which {} are used and {} kept for superusers",
         facts.connections_max, facts.connections_used, facts.connections_reserved
     );
-    judge_pool(
+    evaluate_pool(
         wanted,
-        of_server,
-        of_server - facts.connections_used,
+        server_limit,
+        server_limit - facts.connections_used,
         detail,
         "raise max_connections",
     )
 }
 
-fn judge_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -> Diagnosis {
+fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -> Diagnosis {
     if wanted > limit {
         Diagnosis::problem(POOL, detail, format!("lower --database-connections, or {raise}"))
     } else if wanted > free {
@@ -214,10 +217,10 @@ fn judge_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -
     }
 }
 
-fn clock(apart: Duration) -> Diagnosis {
-    if apart > APART_MAX {
+fn clock(skew: Duration) -> Diagnosis {
+    if skew > CLOCK_SKEW_MAX {
         let detail =
-            format!("it is {:.1} s apart from the clock of this machine", apart.as_secs_f64());
+            format!("it is {:.1} s apart from the clock of this machine", skew.as_secs_f64());
         let advice = "switch on time synchronisation on both: stamps and expiry follow the database's clock, logs this machine's";
         return Diagnosis::warning(CLOCK, detail, advice);
     }
@@ -232,12 +235,12 @@ mod tests {
     /// A fault, the place of the check that tells of it, and how.
     type Case = (fn(&mut DatabaseFacts), usize, Level);
 
-    fn well() -> DatabaseFacts {
+    fn healthy_facts() -> DatabaseFacts {
         DatabaseFacts {
             server_version: "15.18".into(),
             server_number: 150_018,
             role: "kv".into(),
-            took: Duration::from_millis(1),
+            round_trip: Duration::from_millis(1),
             now_micros: SystemClock::default().now().as_micros(),
             age: Duration::ZERO,
             connections_max: 100,
@@ -252,29 +255,29 @@ mod tests {
             fsync: "on".into(),
             full_page_writes: "on".into(),
             may_create: false,
-            missing: Vec::new(),
+            missing_privileges: Vec::new(),
             schema: Ok(2),
-            schema_known: 2,
+            schema_supported: 2,
         }
     }
 
     fn levels(facts: &DatabaseFacts) -> Vec<Level> {
-        judge("h:5432/d", facts, &Settings::default())
+        evaluate("h:5432/d", facts, &Settings::default())
             .iter()
             .map(|diagnosis| diagnosis.level)
             .collect()
     }
 
     #[test]
-    fn each_fault_is_said_by_the_check_that_it_belongs_to() {
-        let faults: [Case; 17] = [
+    fn each_problem_is_reported_by_the_matching_check() {
+        let cases: [Case; 17] = [
             (|_| {}, 0, Level::Ok),
             (|facts| facts.server_number = 130_010, 0, Level::Warning),
-            (|facts| facts.took = Duration::from_millis(50), 0, Level::Warning),
+            (|facts| facts.round_trip = Duration::from_millis(50), 0, Level::Warning),
             (|facts| facts.schema = Ok(3), 1, Level::Problem),
             (|facts| facts.schema = Ok(0), 1, Level::Problem),
             (|facts| facts.schema = Err("no right".into()), 1, Level::Problem),
-            (|facts| facts.missing = vec!["INSERT on kv".into()], 2, Level::Problem),
+            (|facts| facts.missing_privileges = vec!["INSERT on kv".into()], 2, Level::Problem),
             (|facts| facts.fsync = "off".into(), 3, Level::Warning),
             (|facts| facts.synchronous_commit = "off".into(), 3, Level::Warning),
             (|facts| facts.connections_used = 90, 4, Level::Warning),
@@ -286,14 +289,14 @@ mod tests {
             (|facts| facts.is_read_only = true, 0, Level::Warning),
             (|facts| facts.now_micros -= 5_000_000, 5, Level::Warning),
         ];
-        for (number, (fault, check, level)) in faults.into_iter().enumerate() {
-            let mut facts = well();
-            fault(&mut facts);
+        for (number, (introduce_problem, check, level)) in cases.into_iter().enumerate() {
+            let mut facts = healthy_facts();
+            introduce_problem(&mut facts);
             let expected: Vec<_> =
                 (0..6).map(|at| if at == check { level } else { Level::Ok }).collect();
             assert_eq!(levels(&facts), expected, "fault {number}");
         }
-        let empty = DatabaseFacts { schema: Ok(0), may_create: true, ..well() };
+        let empty = DatabaseFacts { schema: Ok(0), may_create: true, ..healthy_facts() };
         assert_eq!(tables(&empty, Migrate::Run).level, Level::Ok);
         assert_eq!(tables(&empty, Migrate::Check).level, Level::Problem);
     }

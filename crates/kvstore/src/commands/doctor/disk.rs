@@ -9,13 +9,13 @@ use std::{
 };
 
 use indicatif::BinaryBytes;
-use kvstore_embedded::trims_at_once;
+use kvstore_embedded::trims_synchronously;
 use rustix::{
     fs::{OFlags, statfs, statvfs},
     io::Errno,
 };
 
-use super::{data_dir::existing, diagnosis::Diagnosis};
+use super::{data_dir::nearest_existing, diagnosis::Diagnosis};
 use crate::settings::Settings;
 
 const SPACE: &str = "space";
@@ -27,13 +27,13 @@ const SLOW: Duration = Duration::from_millis(20);
 /// No disk takes less; something before it says "done" too early.
 const TOO_FAST: Duration = Duration::from_micros(15);
 
-pub(super) fn look(settings: &Settings) -> Vec<Diagnosis> {
+pub(super) fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
     let dir = std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
-    let dir = existing(&dir);
+    let dir = nearest_existing(&dir);
     vec![space(dir, settings.free_space_floor_mb << 20), file_system(dir), sync(dir)]
 }
 
-fn space(dir: &Path, floor: u64) -> Diagnosis {
+fn space(dir: &Path, threshold: u64) -> Diagnosis {
     let disk = match statvfs(dir) {
         Ok(disk) => disk,
         Err(error) => {
@@ -45,31 +45,36 @@ fn space(dir: &Path, floor: u64) -> Diagnosis {
         }
     };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    let (shown, floor_shown) = (BinaryBytes(free), BinaryBytes(floor));
-    if free < floor {
-        let detail =
-            format!("{shown} are free, less than the floor of {floor_shown}: puts are refused");
+    let (free_text, threshold_text) = (BinaryBytes(free), BinaryBytes(threshold));
+    if free < threshold {
+        let detail = format!(
+            "{free_text} are free, less than the floor of {threshold_text}: puts are refused"
+        );
         Diagnosis::problem(SPACE, detail, "make room on the disk, or move the data to a larger one")
-    } else if free < floor.saturating_mul(4) {
-        let detail = format!("{shown} are free; below {floor_shown} puts are refused");
+    } else if free < threshold.saturating_mul(4) {
+        let detail = format!("{free_text} are free; below {threshold_text} puts are refused");
         Diagnosis::warning(SPACE, detail, "make room soon: compaction needs some for itself")
     } else if disk.f_files > 0 && disk.f_favail < 10_000 {
-        let detail = format!("{shown} are free, but only {} more files can be made", disk.f_favail);
+        let detail =
+            format!("{free_text} are free, but only {} more files can be made", disk.f_favail);
         Diagnosis::warning(SPACE, detail, "remove small files elsewhere on this file system")
     } else {
-        Diagnosis::ok(SPACE, format!("{shown} are free; below {floor_shown} puts are refused"))
+        Diagnosis::ok(
+            SPACE,
+            format!("{free_text} are free; below {threshold_text} puts are refused"),
+        )
     }
 }
 
 /// What a file system keeps.
-enum Kept {
-    Well,
+enum FileSystemClass {
+    Local,
     /// It forgets everything with the machine.
     InMemory,
     /// Syncs and locks go over a network, or through another program.
-    Far,
+    Remote,
     /// It has no hard links, which a backup of a running server is made with.
-    WithoutLinks,
+    NoHardLinks,
 }
 
 fn file_system(dir: &Path) -> Diagnosis {
@@ -83,9 +88,9 @@ fn file_system(dir: &Path) -> Diagnosis {
             );
         }
     };
-    let (name, kept) = name(kind);
-    match kept {
-        Kept::Well if trims_at_once(dir) => {
+    let (name, class) = name(kind);
+    match class {
+        FileSystemClass::Local if trims_synchronously(dir) => {
             let detail = format!(
                 "{name}, mounted with `discard`: while large files are deleted, syncs wait for the disk to trim"
             );
@@ -95,13 +100,13 @@ fn file_system(dir: &Path) -> Diagnosis {
                 "mount it with `nodiscard`, and trim by a timer (systemctl enable fstrim.timer)",
             )
         }
-        Kept::Well => Diagnosis::ok(FILE_SYSTEM, name),
-        Kept::InMemory => {
+        FileSystemClass::Local => Diagnosis::ok(FILE_SYSTEM, name),
+        FileSystemClass::InMemory => {
             let detail =
                 format!("{name} is memory: nothing in it outlives the machine's next start");
             Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a disk, unless it may be lost")
         }
-        Kept::WithoutLinks => {
+        FileSystemClass::NoHardLinks => {
             let detail =
                 format!("{name} has no hard links, which `kvstore backup` and --backup-dir need");
             Diagnosis::warning(
@@ -110,7 +115,7 @@ fn file_system(dir: &Path) -> Diagnosis {
                 "put the data on ext4 or xfs, or back up with `kvstore export`",
             )
         }
-        Kept::Far => {
+        FileSystemClass::Remote => {
             let detail = format!(
                 "{name} is not on a disk of this machine: whether a sync keeps its promise, and a lock holds, is up to others"
             );
@@ -120,37 +125,37 @@ fn file_system(dir: &Path) -> Diagnosis {
 }
 
 /// The magic numbers are those of `statfs(2)`.
-fn name(kind: u64) -> (String, Kept) {
-    let (name, kept) = match kind {
-        0xef53 => ("ext4", Kept::Well),
-        0x5846_5342 => ("xfs", Kept::Well),
-        0x9123_683e => ("btrfs", Kept::Well),
-        0x2fc1_2fc1 => ("zfs", Kept::Well),
-        0xf2f5_2010 => ("f2fs", Kept::Well),
-        0x794c_7630 => ("overlayfs", Kept::Well),
-        0x0102_1994 => ("tmpfs", Kept::InMemory),
-        0x8584_58f6 => ("ramfs", Kept::InMemory),
-        0x4d44 => ("vfat", Kept::WithoutLinks),
-        0x2011_bab0 => ("exfat", Kept::WithoutLinks),
-        0x6969 => ("nfs", Kept::Far),
-        0xff53_4d42 | 0xfe53_4d42 => ("smb", Kept::Far),
-        0x0102_1997 => ("9p", Kept::Far),
-        0x6573_5546 => ("fuse", Kept::Far),
-        0x00c3_6400 => ("ceph", Kept::Far),
-        0x0bd0_0bd0 => ("lustre", Kept::Far),
+fn name(kind: u64) -> (String, FileSystemClass) {
+    let (name, class) = match kind {
+        0xef53 => ("ext4", FileSystemClass::Local),
+        0x5846_5342 => ("xfs", FileSystemClass::Local),
+        0x9123_683e => ("btrfs", FileSystemClass::Local),
+        0x2fc1_2fc1 => ("zfs", FileSystemClass::Local),
+        0xf2f5_2010 => ("f2fs", FileSystemClass::Local),
+        0x794c_7630 => ("overlayfs", FileSystemClass::Local),
+        0x0102_1994 => ("tmpfs", FileSystemClass::InMemory),
+        0x8584_58f6 => ("ramfs", FileSystemClass::InMemory),
+        0x4d44 => ("vfat", FileSystemClass::NoHardLinks),
+        0x2011_bab0 => ("exfat", FileSystemClass::NoHardLinks),
+        0x6969 => ("nfs", FileSystemClass::Remote),
+        0xff53_4d42 | 0xfe53_4d42 => ("smb", FileSystemClass::Remote),
+        0x0102_1997 => ("9p", FileSystemClass::Remote),
+        0x6573_5546 => ("fuse", FileSystemClass::Remote),
+        0x00c3_6400 => ("ceph", FileSystemClass::Remote),
+        0x0bd0_0bd0 => ("lustre", FileSystemClass::Remote),
         other => {
             return (
                 format!("a file system of type {other:#x}, of which nothing is known here"),
-                Kept::Well,
+                FileSystemClass::Local,
             );
         }
     };
-    (name.to_owned(), kept)
+    (name.to_owned(), class)
 }
 
 fn sync(dir: &Path) -> Diagnosis {
     match measure(dir) {
-        Ok((median, slowest)) => judge(median, slowest),
+        Ok((median, slowest)) => evaluate_sync(median, slowest),
         Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
             Diagnosis::ok(
                 SYNC,
@@ -164,9 +169,12 @@ fn sync(dir: &Path) -> Diagnosis {
     }
 }
 
-fn judge(median: Duration, slowest: Duration) -> Diagnosis {
-    let detail =
-        format!("a sync takes {} (slowest of {SYNCS}: {})", micros(median), micros(slowest));
+fn evaluate_sync(median: Duration, slowest: Duration) -> Diagnosis {
+    let detail = format!(
+        "a sync takes {} (slowest of {SYNCS}: {})",
+        format_millis(median),
+        format_millis(slowest)
+    );
     if median > SLOW {
         let advice =
             "each durable write takes at least that; a disk with a protected write cache is faster";
@@ -183,7 +191,7 @@ fn judge(median: Duration, slowest: Duration) -> Diagnosis {
     Diagnosis::ok(SYNC, detail)
 }
 
-fn micros(time: Duration) -> String {
+fn format_millis(time: Duration) -> String {
     format!("{:.2} ms", time.as_secs_f64() * 1_000.0)
 }
 
@@ -211,8 +219,9 @@ mod tests {
     use crate::commands::doctor::Level;
 
     #[test]
-    fn a_sync_that_is_too_slow_or_too_fast_to_be_one_is_a_warning() {
-        let level = |micros| judge(Duration::from_micros(micros), Duration::from_secs(1)).level;
+    fn slow_or_implausibly_fast_sync_is_a_warning() {
+        let level =
+            |micros| evaluate_sync(Duration::from_micros(micros), Duration::from_secs(1)).level;
         assert_eq!(
             (level(1), level(200), level(50_000)),
             (Level::Warning, Level::Ok, Level::Warning)
@@ -221,9 +230,9 @@ mod tests {
 
     /// All seemed well there, and a backup ended with "see the server's log".
     #[test]
-    fn a_file_system_without_hard_links_is_known() {
+    fn file_systems_without_hard_links_are_recognized() {
         for magic in [0x4d44, 0x2011_bab0] {
-            assert!(matches!(name(magic), (_, Kept::WithoutLinks)), "{magic:#x}");
+            assert!(matches!(name(magic), (_, FileSystemClass::NoHardLinks)), "{magic:#x}");
         }
     }
 }

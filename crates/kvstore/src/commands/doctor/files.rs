@@ -7,12 +7,12 @@ use crate::resources::STORE_FILES;
 
 const CHECK: &str = "files";
 
-pub(super) fn look(connections: usize) -> Diagnosis {
+pub(super) fn diagnose(connections: usize) -> Diagnosis {
     // `serve` raises its limit to the hard one.
-    judge(getrlimit(Resource::Nofile).maximum, connections as u64)
+    evaluate(getrlimit(Resource::Nofile).maximum, connections as u64)
 }
 
-fn judge(limit: Option<u64>, connections: u64) -> Diagnosis {
+fn evaluate(limit: Option<u64>, connections: u64) -> Diagnosis {
     let needed = connections.saturating_add(STORE_FILES);
     match limit {
         Some(limit) if limit < needed => {
@@ -38,9 +38,9 @@ mod tests {
     use crate::commands::doctor::Level;
 
     #[test]
-    fn connections_and_tables_must_fit_the_limit() {
-        assert_eq!(judge(Some(1_024), 10_000).level, Level::Warning);
-        assert_eq!(judge(Some(14_096), 10_000).level, Level::Ok);
-        assert_eq!(judge(None, 10_000).level, Level::Ok);
+    fn connections_and_sst_files_must_fit_the_limit() {
+        assert_eq!(evaluate(Some(1_024), 10_000).level, Level::Warning);
+        assert_eq!(evaluate(Some(14_096), 10_000).level, Level::Ok);
+        assert_eq!(evaluate(None, 10_000).level, Level::Ok);
     }
 }

@@ -12,10 +12,10 @@ use crate::{
 
 const CHECK: &str = "port";
 /// Whoever has the port may not answer.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How the address is, and whether a kvstore serves there.
-pub(super) async fn look(settings: &Settings) -> (Diagnosis, bool) {
+pub(super) async fn diagnose(settings: &Settings) -> (Diagnosis, bool) {
     let listen = settings.listen;
     // A server sets this too, so that connections of one that has just ended do not count.
     let error = match TcpListener::bind(listen) {
@@ -23,7 +23,7 @@ pub(super) async fn look(settings: &Settings) -> (Diagnosis, bool) {
         Err(error) => error,
     };
     let diagnosis = match error.kind() {
-        ErrorKind::AddrInUse => return taken(settings).await,
+        ErrorKind::AddrInUse => return diagnose_in_use(settings).await,
         ErrorKind::AddrNotAvailable => Diagnosis::problem(
             CHECK,
             format!("no network interface of this machine has the address {}", listen.ip()),
@@ -42,11 +42,11 @@ pub(super) async fn look(settings: &Settings) -> (Diagnosis, bool) {
     (diagnosis, false)
 }
 
-async fn taken(settings: &Settings) -> (Diagnosis, bool) {
+async fn diagnose_in_use(settings: &Settings) -> (Diagnosis, bool) {
     let listen = settings.listen;
     let holder =
         proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
-    let health = tokio::time::timeout(ANSWER_WAIT, health(settings)).await.ok();
+    let health = tokio::time::timeout(RESPONSE_TIMEOUT, health(settings)).await.ok();
     match health {
         Some(Ok(health)) if health.healthy => (
             Diagnosis::ok(CHECK, format!("a kvstore that is well answers at {listen}{holder}")),

@@ -19,7 +19,7 @@ impl fmt::Display for Process {
 }
 
 impl Process {
-    fn of(id: u32) -> Self {
+    fn from_pid(id: u32) -> Self {
         let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
         Self { id, name: escape(name.trim().as_bytes()) }
     }
@@ -27,16 +27,16 @@ impl Process {
 
 pub(super) fn holder_of_lock(path: &Path) -> Option<Process> {
     let inode = fs::metadata(path).ok()?.ino();
-    lock_holder(&fs::read_to_string("/proc/locks").ok()?, inode).map(Process::of)
+    lock_holder(&fs::read_to_string("/proc/locks").ok()?, inode).map(Process::from_pid)
 }
 
 /// A line is `1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF`: the process, then the file with its inode last.
 fn lock_holder(locks: &str, inode: u64) -> Option<u32> {
     locks.lines().find_map(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        let (kind, process, file) = (words.next()?, words.nth(2)?, words.next()?);
-        let of_file = file.rsplit(':').next()?.parse::<u64>().ok()?;
-        (kind == "FLOCK" && of_file == inode).then(|| process.parse().ok())?
+        let mut fields = line.split_whitespace().skip(1);
+        let (kind, process, file) = (fields.next()?, fields.nth(2)?, fields.next()?);
+        let locked_inode = file.rsplit(':').next()?.parse::<u64>().ok()?;
+        (kind == "FLOCK" && locked_inode == inode).then(|| process.parse().ok())?
     })
 }
 
@@ -46,22 +46,22 @@ pub(super) fn holder_of_port(port: u16) -> Option<Process> {
     let sockets: Vec<String> = tables.flat_map(|table| listening(&table, port)).collect();
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    ids.find(|id| holds(*id, &sockets)).map(Process::of)
+    ids.find(|id| owns_any_socket(*id, &sockets)).map(Process::from_pid)
 }
 
 /// The sockets that listen on a port, as links in `/proc/<pid>/fd` name them.
 fn listening(table: &str, port: u16) -> Vec<String> {
     const LISTEN: &str = "0A";
     let sockets = table.lines().skip(1).filter_map(|line| {
-        let words: Vec<_> = line.split_whitespace().collect();
-        let (local, state, inode) = (words.get(1)?, words.get(3)?, words.get(9)?);
-        let of_port = u16::from_str_radix(local.rsplit(':').next()?, 16).ok()? == port;
-        (of_port && *state == LISTEN).then(|| format!("socket:[{inode}]"))
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        let is_same_port = u16::from_str_radix(local.rsplit(':').next()?, 16).ok()? == port;
+        (is_same_port && *state == LISTEN).then(|| format!("socket:[{inode}]"))
     });
     sockets.collect()
 }
 
-fn holds(id: u32, sockets: &[String]) -> bool {
+fn owns_any_socket(id: u32, sockets: &[String]) -> bool {
     let Ok(files) = fs::read_dir(format!("/proc/{id}/fd")) else { return false };
     files
         .flatten()
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tables_of_the_kernel_are_read() {
+    fn parses_proc_locks_and_tcp_sockets() {
         let locks = "1: POSIX  ADVISORY  WRITE 11 fe:00:7 0 EOF\n2: FLOCK  ADVISORY  WRITE 12 fe:00:7 0 EOF\n";
         assert_eq!(lock_holder(locks, 7), Some(12));
         assert_eq!(lock_holder(locks, 8), None);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_found_by_what_it_holds() {
+    fn finds_this_process_by_its_port_and_lock() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         assert_eq!(holder_of_port(port).expect("found").id, std::process::id());

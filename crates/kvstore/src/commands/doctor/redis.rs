@@ -10,10 +10,10 @@ const CHECK: &str = "redis";
 /// The oldest of which those who make it still take care.
 const MAJOR_MIN: u32 = 6;
 
-pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
+pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
     let cache = settings.cache()?;
     Some(match kvstore_postgres::examine_redis(&cache).await {
-        Ok(facts) => judge(&facts),
+        Ok(facts) => evaluate(&facts),
         Err(error) => {
             let advice = "see that it runs, and that REDIS_URL is right; without it every read goes to the database";
             Diagnosis::warning(CHECK, error.to_string(), advice)
@@ -21,7 +21,7 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
     })
 }
 
-fn judge(facts: &RedisFacts) -> Diagnosis {
+fn evaluate(facts: &RedisFacts) -> Diagnosis {
     let memory = match facts.memory_max {
         0 => "any amount of memory".to_owned(),
         limit => format!(
@@ -32,7 +32,7 @@ fn judge(facts: &RedisFacts) -> Diagnosis {
     };
     let detail = format!(
         "Redis {} may take {memory} ({}), and answers in {:.1?}",
-        facts.version, facts.policy, facts.took
+        facts.version, facts.policy, facts.round_trip
     );
     let evicts = facts.memory_max > 0 && facts.policy != "noeviction";
     let major = facts.version.split('.').next().and_then(|major| major.parse::<u32>().ok());
@@ -69,7 +69,7 @@ mod tests {
     use crate::commands::doctor::Level;
 
     #[test]
-    fn a_redis_that_evicts_is_warned_of() {
+    fn eviction_policy_with_a_memory_limit_is_a_warning() {
         let level = |memory_max: u64, policy: &str| {
             let facts = RedisFacts {
                 version: "7.0.15".into(),
@@ -78,9 +78,9 @@ mod tests {
                 memory_max,
                 memory_used: 1,
                 policy: policy.into(),
-                took: Duration::from_millis(1),
+                round_trip: Duration::from_millis(1),
             };
-            judge(&facts).level
+            evaluate(&facts).level
         };
         assert_eq!(level(0, "noeviction"), Level::Ok);
         assert_eq!(level(0, "allkeys-lru"), Level::Ok, "without a limit nothing is evicted");

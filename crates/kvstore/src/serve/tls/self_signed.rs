@@ -15,12 +15,12 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use super::identity::{Identity, seconds_now};
+use super::identity::{TlsIdentity, seconds_now};
 
 /// Browsers take none that is valid for longer.
-const VALID: Duration = Duration::from_secs(397 * 86_400);
+const VALIDITY: Duration = Duration::from_secs(397 * 86_400);
 /// A start makes another one when less is left.
-const LEFT_MIN: Duration = Duration::from_secs(30 * 86_400);
+const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(30 * 86_400);
 
 /// The certificate's file in its folder.
 pub(super) const CERTIFICATE: &str = "cert.pem";
@@ -43,41 +43,42 @@ impl SelfSigned {
     ///
     /// # Errors
     /// One sentence: it can't be made, or not be written.
-    pub(crate) fn in_folder(
-        folder: &Path,
+    pub(crate) fn load_or_generate(
+        dir: &Path,
         names: &[String],
         host: Option<String>,
     ) -> Result<Self, String> {
-        let (certificate, key) = (folder.join(CERTIFICATE), folder.join("key.pem"));
-        let is_new = !can_be_used(&certificate, &key, names);
+        let (certificate, key) = (dir.join(CERTIFICATE), dir.join("key.pem"));
+        let is_new = !is_usable(&certificate, &key, names);
         if is_new {
-            let unwritten = |error: io::Error| {
+            let write_error = |error: io::Error| {
                 format!(
                     "the self-signed certificate can't be written to {}: {error}",
-                    folder.display()
+                    dir.display()
                 )
             };
-            let (certificate_pem, key_pem) = make(&[names, host.as_slice()].concat())
+            let (certificate_pem, key_pem) = generate(&[names, host.as_slice()].concat())
                 .map_err(|error| format!("a self-signed certificate can't be made: {error}"))?;
-            DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(unwritten)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(write_error)?;
             // The key first: a certificate that is there has one that is whole.
             write_private(&key, &key_pem)
                 .and_then(|()| write_private(&certificate, &certificate_pem))
-                .map_err(unwritten)?;
+                .map_err(write_error)?;
         }
         Ok(Self { certificate, key, is_new })
     }
 }
 
-fn can_be_used(certificate: &Path, key: &Path, names: &[String]) -> bool {
-    let lasts = Identity::read(certificate, key)
-        .is_ok_and(|identity| identity.ends_at() > seconds_now() + LEFT_MIN.as_secs());
-    lasts
+fn is_usable(certificate: &Path, key: &Path, names: &[String]) -> bool {
+    let is_valid_long_enough = TlsIdentity::read(certificate, key).is_ok_and(|identity| {
+        identity.not_after() > seconds_now() + REMAINING_VALIDITY_MIN.as_secs()
+    });
+    is_valid_long_enough
         && CertificateDer::from_pem_file(certificate)
-            .is_ok_and(|certificate| names.iter().all(|name| is_for(&certificate, name)))
+            .is_ok_and(|certificate| names.iter().all(|name| covers_name(&certificate, name)))
 }
 
-fn is_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
+fn covers_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let (Ok(certificate), Ok(name)) =
         (ParsedCertificate::try_from(certificate), ServerName::try_from(name))
     else {
@@ -86,7 +87,7 @@ fn is_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
     verify_server_name(&certificate, &name).is_ok()
 }
 
-fn make(names: &[String]) -> Result<(String, String), rcgen::Error> {
+fn generate(names: &[String]) -> Result<(String, String), rcgen::Error> {
     let key = KeyPair::generate()?;
     let mut parameters = CertificateParams::new(names)?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
@@ -97,18 +98,22 @@ fn make(names: &[String]) -> Result<(String, String), rcgen::Error> {
     let now = UNIX_EPOCH + Duration::from_secs(seconds_now());
     // Clocks of clients may be behind.
     parameters.not_before = (now - Duration::from_secs(86_400)).into();
-    parameters.not_after = (now + VALID).into();
+    parameters.not_after = (now + VALIDITY).into();
     Ok((parameters.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
 /// Replaces a file by one that its owner alone can read.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let part = path.with_extension("part");
-    let mut file: File =
-        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+    let temp_path = path.with_extension("part");
+    let mut file: File = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(part, path)
+    fs::rename(temp_path, path)
 }
 
 #[cfg(test)]
@@ -117,10 +122,10 @@ mod tests {
 
     /// Each container has a host name of its own, and clients that had the old file refused the new one.
     #[test]
-    fn another_host_name_keeps_the_certificate_and_another_address_does_not() {
+    fn certificate_is_regenerated_for_a_new_address_but_not_a_new_host_name() {
         let dir = tempfile::TempDir::new().expect("a folder");
         let is_new = |address: &str, host: &str| {
-            SelfSigned::in_folder(dir.path(), &[address.into()], Some(host.into()))
+            SelfSigned::load_or_generate(dir.path(), &[address.into()], Some(host.into()))
                 .expect("files")
                 .is_new
         };

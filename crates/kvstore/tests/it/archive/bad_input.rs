@@ -2,21 +2,24 @@
 
 use std::{fs, path::Path};
 
-use super::{Site, caught_up, entries, health, histories, put, says};
+use super::{
+    ArchiveFixture, archive_health, assert_contains_all, export_entries, histories, put,
+    wait_until_archived,
+};
 use crate::support::{
     chromium::Browser,
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
 /// The last bytes of a table of RocksDB.
-const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
+const SST_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
 
 /// The message of a start that is refused.
 #[track_caller]
-fn refused_start(site: &Site, data: &str, arguments: &[&str]) -> String {
+fn startup_error(fixture: &ArchiveFixture, data: &str, arguments: &[&str]) -> String {
     let output = run(
         kvstore(
-            &[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &site.path(data)], arguments]
+            &[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &fixture.path(data)], arguments]
                 .concat(),
         ),
         b"",
@@ -26,16 +29,16 @@ fn refused_start(site: &Site, data: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn settings_that_cannot_be_meant_are_refused() {
-    let site = Site::new();
-    let place = site.place();
-    Server::start(Path::new(&site.path("data")), &[]).stop();
-    fs::create_dir_all(site.path("data/inside")).expect("a directory");
+fn invalid_archive_settings_are_rejected() {
+    let fixture = ArchiveFixture::new();
+    let location = fixture.location();
+    Server::start(Path::new(&fixture.path("data")), &[]).stop();
+    fs::create_dir_all(fixture.path("data/inside")).expect("a directory");
     for (arguments, message) in [
         (
             &[
                 "--archive",
-                &place,
+                &location,
                 "--storage",
                 "postgres",
                 "--database-url",
@@ -44,30 +47,30 @@ fn settings_that_cannot_be_meant_are_refused() {
             "pgBackRest or WAL-G",
         ),
         (&["--archive-keep", "1d"], "give --archive"),
-        (&["--archive", &place, "--archive-every", "0"], "at least 1 second"),
-        (&["--archive", &place, "--archive-keep", "0"], "archive_keep is 0"),
-        (&["--archive", &place, "--archive-keep", "7"], "archive_keep is 7 seconds"),
+        (&["--archive", &location, "--archive-every", "0"], "at least 1 second"),
+        (&["--archive", &location, "--archive-keep", "0"], "archive_keep is 0"),
+        (&["--archive", &location, "--archive-keep", "7"], "archive_keep is 7 seconds"),
         (&["--archive", ""], "the place is empty"),
-        (&["--archive", &site.path("data/inside")], "lies in, a data directory"),
-        (&["--archive", &site.path("data")], "lies in, a data directory"),
+        (&["--archive", &fixture.path("data/inside")], "lies in, a data directory"),
+        (&["--archive", &fixture.path("data")], "lies in, a data directory"),
     ] {
-        says(&refused_start(&site, "data", arguments), &[message]);
+        assert_contains_all(&startup_error(&fixture, "data", arguments), &[message]);
     }
-    says(
-        &refused_start(&site, "new", &["--archive", &site.path("absent")]),
+    assert_contains_all(
+        &startup_error(&fixture, "new", &["--archive", &fixture.path("absent")]),
         &["there is no directory", "absent"],
     );
 }
 
 #[test]
-fn a_place_with_another_store_stops_a_server_on_an_empty_disk() {
-    let site = Site::new();
-    let server = site.serve("data");
+fn empty_server_does_not_start_on_another_stores_archive() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
     put(&server, "k", "1");
-    let last = entries(&server);
+    let last = export_entries(&server);
     server.stop();
     // The root of a new volume.
-    fs::create_dir_all(site.path("empty/lost+found")).expect("a directory");
+    fs::create_dir_all(fixture.path("empty/lost+found")).expect("a directory");
     let doctor = |data| {
         run(
             kvstore(&[
@@ -75,108 +78,119 @@ fn a_place_with_another_store_stops_a_server_on_an_empty_disk() {
                 "--listen",
                 "127.0.0.1:0",
                 "--data-dir",
-                &site.path(data),
+                &fixture.path(data),
                 "--archive",
-                &site.place(),
+                &fixture.location(),
             ]),
             b"",
         )
     };
     for _ in 0..2 {
-        says(
+        assert_contains_all(
             &expect_exit(&doctor("empty"), 1),
             &["PROBLEM  archive", "holds another store", "-> restore it"],
         );
-        let message = refused_start(&site, "empty", &["--archive", &site.place()]);
-        says(
+        let message = startup_error(&fixture, "empty", &["--archive", &fixture.location()]);
+        assert_contains_all(
             &message,
             &[
                 "holds another store, last written at 20",
-                &format!("kvstore restore {}", site.place()),
+                &format!("kvstore restore {}", fixture.location()),
                 "a place of its own",
             ],
         );
     }
     // The advice works on what the refused start has left.
-    site.copy("empty", "container");
-    says(&expect_exit(&site.restore("container", &["--if-new"]), 0), &["restored revision 1 "]);
-    expect_exit(&site.restore("empty", &[]), 0);
+    fixture.copy("empty", "container");
+    assert_contains_all(
+        &expect_exit(&fixture.restore("container", &["--if-new"]), 0),
+        &["restored revision 1 "],
+    );
+    expect_exit(&fixture.restore("empty", &[]), 0);
     for data in ["data", "empty"] {
-        says(&text(&doctor(data).stdout), &["ok       archive"]);
+        assert_contains_all(&text(&doctor(data).stdout), &["ok       archive"]);
     }
-    assert_eq!(entries(&site.serve("empty")), last);
+    assert_eq!(export_entries(&fixture.serve("empty")), last);
 }
 
 #[test]
-fn a_restore_is_refused_into_data_and_at_a_moment_that_is_not_there() {
-    let site = Site::new();
-    says(&site.refused(&["--at", "1"], 3), &["holds no archive"]);
-    let before = Server::start(Path::new(&site.path("data")), &[]);
+fn restore_rejects_existing_data_and_unavailable_points_in_time() {
+    let fixture = ArchiveFixture::new();
+    assert_contains_all(&fixture.restore_error(&["--at", "1"], 3), &["holds no archive"]);
+    let before = Server::start(Path::new(&fixture.path("data")), &[]);
     let (early_revision, early_time) = put(&before, "k", "1");
     put(&before, "k", "2");
     before.stop();
-    let server = site.serve("data");
+    let server = fixture.serve("data");
     put(&server, "k", "3");
-    let last = entries(&server);
+    let last = export_entries(&server);
     server.stop();
 
-    let output = site.restore("data", &[]);
+    let output = fixture.restore("data", &[]);
     expect_exit(&output, 3);
-    says(&text(&output.stderr), &["holds data already"]);
-    assert_eq!(entries(&Server::start(Path::new(&site.path("data")), &[])), last);
+    assert_contains_all(&text(&output.stderr), &["holds data already"]);
+    assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("data")), &[])), last);
     for (arguments, message) in [
         (["--at", &early_time], "before the first snapshot"),
         (["--at", &early_revision], "before the first snapshot"),
         (["--at", "4"], "after the last one"),
         (["--history", "00000000000000ab"], "no such history"),
     ] {
-        says(
-            &site.refused(&arguments, 2),
+        assert_contains_all(
+            &fixture.restore_error(&arguments, 2),
             &[message, "Restorable: history ", "(revision 2) to ", "(revision 3)"],
         );
     }
-    says(&site.refused(&["--at", "9000-01-01T00:00:00Z"], 2), &["is in the future"]);
-    for moment in ["yesterday", "2026-12-21", "2026-12-21T12:00:00"] {
-        says(&site.refused(&["--at", moment], 2), &["a time with its zone"]);
+    assert_contains_all(
+        &fixture.restore_error(&["--at", "9000-01-01T00:00:00Z"], 2),
+        &["is in the future"],
+    );
+    for target in ["yesterday", "2026-12-21", "2026-12-21T12:00:00"] {
+        assert_contains_all(
+            &fixture.restore_error(&["--at", target], 2),
+            &["a time with its zone"],
+        );
     }
 }
 
 /// The messages spoke of a backup's list, or advised an empty data directory.
 #[test]
-fn a_directory_near_the_archive_is_refused_with_the_one_that_was_meant() {
-    let site = Site::new();
-    let server = site.serve("data");
-    server.wait_for(&format!("  archive  {}", site.place()));
+fn wrong_archive_path_error_suggests_the_correct_path() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
+    server.wait_for(&format!("  archive  {}", fixture.location()));
     server.wait_for("a new archive is begun");
     server.stop();
-    let snapshots = site.objects("snapshots")[0].parent().expect("a folder").display().to_string();
-    fs::create_dir(site.path("mount")).expect("a directory");
-    for (wrong, advice) in [
-        (site.path(""), format!("name one that it holds: {}", site.place())),
-        (site.path("place/files"), format!("a part of one; name {}\n", site.place())),
-        (snapshots, format!("a part of one; name {}\n", site.place())),
-        (site.path("mount"), "it is empty".into()),
-        (site.path("plaec"), "no such directory".into()),
+    let snapshots =
+        fixture.objects("snapshots")[0].parent().expect("a folder").display().to_string();
+    fs::create_dir(fixture.path("mount")).expect("a directory");
+    for (wrong_path, advice) in [
+        (fixture.path(""), format!("name one that it holds: {}", fixture.location())),
+        (fixture.path("place/files"), format!("a part of one; name {}\n", fixture.location())),
+        (snapshots, format!("a part of one; name {}\n", fixture.location())),
+        (fixture.path("mount"), "it is empty".into()),
+        (fixture.path("plaec"), "no such directory".into()),
     ] {
-        for arguments in
-            [&["restore", &wrong, "--data-dir", &site.path("new")][..], &["check", &wrong]]
-        {
+        for arguments in [
+            &["restore", &wrong_path, "--data-dir", &fixture.path("new")][..],
+            &["check", &wrong_path],
+        ] {
             let output = run(kvstore(arguments), b"");
             expect_exit(&output, 3);
-            says(&text(&output.stderr), &["backup or archive", &advice]);
+            assert_contains_all(&text(&output.stderr), &["backup or archive", &advice]);
         }
     }
 }
 
 /// After an earlier restore such a number lies among the skipped revisions, and gave the state of that restore without a word.
 #[test]
-fn a_unix_time_is_not_taken_for_a_revision() {
-    let site = Site::new();
-    let server = site.serve("lost");
+fn unix_timestamp_is_not_mistaken_for_a_revision() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("lost");
     put(&server, "k", "1");
     server.stop();
-    expect_exit(&site.restore("data", &[]), 0);
-    let server = site.serve("data");
+    expect_exit(&fixture.restore("data", &[]), 0);
+    let server = fixture.serve("data");
     let (revision, time) = put(&server, "k", "2");
     server.stop();
     let seconds = time.parse::<jiff::Timestamp>().expect("a time").as_second();
@@ -184,33 +198,39 @@ fn a_unix_time_is_not_taken_for_a_revision() {
         "If that number is a Unix time, give --at {}",
         time.split_once('.').expect("a fraction").0
     );
-    says(&site.refused(&["--at", &seconds.to_string()], 2), &["was skipped", &advice]);
-    says(&site.refused(&["--at", &format!("{seconds}000")], 2), &["after the last one", &advice]);
+    assert_contains_all(
+        &fixture.restore_error(&["--at", &seconds.to_string()], 2),
+        &["was skipped", &advice],
+    );
+    assert_contains_all(
+        &fixture.restore_error(&["--at", &format!("{seconds}000")], 2),
+        &["after the last one", &advice],
+    );
 
-    let output = site.restore("skipped", &["--at", "5000"]);
-    says(&expect_exit(&output, 0), &["restored revision 1 "]);
-    says(&text(&output.stderr), &["no state ends with revision 5000"]);
-    assert!(!text(&site.restore("exact", &["--at", &revision]).stderr).contains("warning"));
+    let output = fixture.restore("skipped", &["--at", "5000"]);
+    assert_contains_all(&expect_exit(&output, 0), &["restored revision 1 "]);
+    assert_contains_all(&text(&output.stderr), &["no state ends with revision 5000"]);
+    assert!(!text(&fixture.restore("exact", &["--at", &revision]).stderr).contains("warning"));
 }
 
 /// The page showed a green "healthy" while nothing was archived.
 #[test]
-fn the_data_browser_shows_a_problem_of_the_archive() {
-    let site = Site::new();
-    let (server, browser) = (site.serve("data"), Browser::start());
-    fs::rename(site.place(), site.path("share")).expect("movable");
+fn data_browser_shows_archive_problems() {
+    let fixture = ArchiveFixture::new();
+    let (server, browser) = (fixture.serve("data"), Browser::start());
+    fs::rename(fixture.location(), fixture.path("share")).expect("movable");
     put(&server, "k", "while it is away");
     browser.open(&format!("{}/kv-store/admin/", server.url));
     browser.wait(
         "the problem",
         "document.querySelector('#health.bad')?.title.includes('there is no directory') === true",
     );
-    says(
+    assert_contains_all(
         &browser.run("return document.getElementById('health').innerText").to_string(),
         &["archive has a problem"],
     );
-    browser.picture("archive-problem");
-    fs::rename(site.path("share"), site.place()).expect("movable");
+    browser.screenshot("archive-problem");
+    fs::rename(fixture.path("share"), fixture.location()).expect("movable");
     browser.wait(
         "its end",
         "document.querySelector('#health.quiet')?.innerText.startsWith('healthy') === true",
@@ -218,190 +238,203 @@ fn the_data_browser_shows_a_problem_of_the_archive() {
 }
 
 #[test]
-fn two_servers_on_copies_of_one_directory_are_both_restored() {
-    let site = Site::new();
-    let server = site.serve("one");
+fn histories_of_two_cloned_servers_are_both_restorable() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("one");
     let (shared, _) = put(&server, "k", "of both");
-    let before_copy = entries(&server);
+    let before_copy = export_entries(&server);
     server.stop();
-    site.copy("one", "two");
-    let servers = [site.serve("one"), site.serve("two")];
+    fixture.copy("one", "two");
+    let servers = [fixture.serve("one"), fixture.serve("two")];
     for round in 0..2 {
         for (name, server) in ["one", "two"].iter().zip(&servers) {
             put(server, "k", &format!("{round} of {name}"));
-            caught_up(server);
+            wait_until_archived(server);
         }
     }
-    let [one, two] = servers.map(|server| entries(&server));
+    let [one, two] = servers.map(|server| export_entries(&server));
 
-    let message = site.refused(&[], 2);
-    says(&message, &["either may be the newer one", "--history"]);
-    let restored: Vec<_> =
-        histories(&message).iter().map(|history| site.restored(&["--history", history])).collect();
+    let message = fixture.restore_error(&[], 2);
+    assert_contains_all(&message, &["either may be the newer one", "--history"]);
+    let restored: Vec<_> = histories(&message)
+        .iter()
+        .map(|history| fixture.restore_and_export(&["--history", history]))
+        .collect();
     assert_eq!(restored, [two, one]);
-    assert_eq!(site.restored(&["--at", &shared]), before_copy, "both have that moment");
-    says(&site.check(0), &["written side by side"]);
-    let again = site.serve("one");
-    says(
-        &health(&again)["problem"].to_string(),
+    assert_eq!(
+        fixture.restore_and_export(&["--at", &shared]),
+        before_copy,
+        "both have that moment"
+    );
+    assert_contains_all(&fixture.check(0), &["written side by side"]);
+    let restarted = fixture.serve("one");
+    assert_contains_all(
+        &archive_health(&restarted)["problem"].to_string(),
         &["another server writes history", "nothing is deleted"],
     );
 }
 
 #[test]
-fn a_disk_that_was_set_back_covers_nothing_and_a_moment_between_the_branches_needs_a_choice() {
-    let site = Site::new();
-    let server = site.serve("data");
+fn disk_rollback_keeps_both_branches_and_ambiguous_restore_needs_history() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
     put(&server, "k", "yesterday");
     server.stop();
-    site.copy("data", "image");
-    let yesterday = site.restored(&[]);
-    let server = site.serve("data");
+    fixture.copy("data", "image");
+    let yesterday = fixture.restore_and_export(&[]);
+    let server = fixture.serve("data");
     let (revision, time) = put(&server, "k", "today");
-    let today = entries(&server);
+    let today = export_entries(&server);
     server.stop();
-    let server = site.serve("image");
+    let server = fixture.serve("image");
     put(&server, "other", "after the disk went back");
-    let newest = entries(&server);
+    let newest = export_entries(&server);
     server.stop();
 
-    assert_eq!(site.restored(&[]), newest);
-    says(&site.refused(&["--at", &revision], 2), &["between two branches"]);
-    let message = site.refused(&["--at", &time], 2);
-    says(&message, &["between two branches", "--history"]);
+    assert_eq!(fixture.restore_and_export(&[]), newest);
+    assert_contains_all(&fixture.restore_error(&["--at", &revision], 2), &["between two branches"]);
+    let message = fixture.restore_error(&["--at", &time], 2);
+    assert_contains_all(&message, &["between two branches", "--history"]);
     let restored: Vec<_> = histories(&message)
         .iter()
-        .map(|history| site.restored(&["--at", &time, "--history", history]))
+        .map(|history| fixture.restore_and_export(&["--at", &time, "--history", history]))
         .collect();
     assert_eq!(restored, [yesterday, today]);
 }
 
 /// The restore took the old machine's state, without a word of the store that had replaced it.
 #[test]
-fn a_lost_machine_that_boots_again_does_not_hide_the_store_that_was_restored() {
-    let site = Site::new();
-    site.serve("lost").stop();
-    expect_exit(&site.restore("new", &[]), 0);
+fn rebooted_lost_machine_does_not_hide_the_restored_store() {
+    let fixture = ArchiveFixture::new();
+    fixture.serve("lost").stop();
+    expect_exit(&fixture.restore("new", &[]), 0);
     let mut states = Vec::new();
     for name in ["new", "lost"] {
-        let server = site.serve(name);
+        let server = fixture.serve(name);
         put(&server, "k", name);
-        states.insert(0, entries(&server));
+        states.insert(0, export_entries(&server));
         server.stop();
     }
-    let message = site.refused(&[], 2);
+    let message = fixture.restore_error(&[], 2);
     assert_eq!(
         histories(&message)
             .iter()
-            .map(|history| site.restored(&["--history", history]))
+            .map(|history| fixture.restore_and_export(&["--history", history]))
             .collect::<Vec<_>>(),
         states
     );
-    says(&site.check(0), &["needs --history"]);
+    assert_contains_all(&fixture.check(0), &["needs --history"]);
 }
 
 /// A new archive was begun on the local disk, and the log was released.
 #[test]
-fn an_empty_mount_point_is_not_taken_for_the_archive() {
-    let site = Site::new();
-    site.serve("data").stop();
-    fs::rename(site.place(), site.path("share"))
-        .and_then(|()| fs::create_dir(site.place()))
+fn empty_mount_point_is_not_mistaken_for_the_archive() {
+    let fixture = ArchiveFixture::new();
+    fixture.serve("data").stop();
+    fs::rename(fixture.location(), fixture.path("share"))
+        .and_then(|()| fs::create_dir(fixture.location()))
         .expect("an empty directory");
     let server = Server::start(
-        Path::new(&site.path("data")),
-        &["--archive", &site.place(), "--archive-every", "1"],
+        Path::new(&fixture.path("data")),
+        &["--archive", &fixture.location(), "--archive-every", "1"],
     );
     put(&server, "k", "while it is not mounted");
     eventually("health says so", || {
-        health(&server)["problem"]
+        archive_health(&server)["problem"]
             .to_string()
             .contains("is empty, though this store's archive was begun")
     });
-    fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
-    caught_up(&server);
+    fs::rename(fixture.path("share"), fixture.location())
+        .expect("nothing was written to the mount point");
+    wait_until_archived(&server);
 
     // The same while the server runs.
-    fs::rename(site.place(), site.path("share"))
-        .and_then(|()| fs::create_dir(site.place()))
+    fs::rename(fixture.location(), fixture.path("share"))
+        .and_then(|()| fs::create_dir(fixture.location()))
         .expect("an empty directory");
     put(&server, "k", "after it was unmounted");
     eventually("health says so again", || {
-        health(&server)["problem"].to_string().contains("is empty, though")
+        archive_health(&server)["problem"].to_string().contains("is empty, though")
     });
-    fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
-    caught_up(&server);
-    assert_eq!(site.restored(&[]), entries(&server));
+    fs::rename(fixture.path("share"), fixture.location())
+        .expect("nothing was written to the mount point");
+    wait_until_archived(&server);
+    assert_eq!(fixture.restore_and_export(&[]), export_entries(&server));
 }
 
 #[test]
-fn a_flipped_byte_in_a_table_in_the_log_or_in_a_list_is_found() {
-    let site = Site::new();
-    let before = Server::start(Path::new(&site.path("data")), &[]);
+fn bit_flip_in_sst_file_log_or_manifest_is_detected() {
+    let fixture = ArchiveFixture::new();
+    let before = Server::start(Path::new(&fixture.path("data")), &[]);
     put(&before, "k", "in a table");
     before.stop();
-    let server = site.serve("data");
+    let server = fixture.serve("data");
     put(&server, "k", "in the first object");
-    caught_up(&server);
-    let before_damage = entries(&server);
+    wait_until_archived(&server);
+    let before_corruption = export_entries(&server);
     put(&server, "k", "in the second object");
     server.stop();
 
-    let is_table = |path: &&std::path::PathBuf| {
-        fs::read(path).expect("a file").ends_with(&TABLE_MAGIC.to_le_bytes())
+    let is_sst_file = |path: &&std::path::PathBuf| {
+        fs::read(path).expect("a file").ends_with(&SST_MAGIC.to_le_bytes())
     };
-    let table = site.objects("files").iter().find(is_table).cloned();
-    for object in [table, site.objects("snapshots").pop(), site.objects("log").pop()]
+    let sst_file = fixture.objects("files").iter().find(is_sst_file).cloned();
+    for object in [sst_file, fixture.objects("snapshots").pop(), fixture.objects("log").pop()]
         .map(|object| object.expect("an object"))
     {
-        let (sound, name) = (
+        let (intact, name) = (
             fs::read(&object).expect("a file"),
             object.file_name().expect("a name").to_string_lossy(),
         );
-        let mut flipped = sound.clone();
-        flipped[sound.len() / 3] ^= 1;
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 3] ^= 1;
         fs::write(&object, flipped).expect("writable");
-        says(&site.check(4), &[&name, "is damaged", "DAMAGED: ", "1 finding"]);
-        let message = site.refused(&[], 4);
-        says(&message, &[&name, "is damaged"]);
-        if object.parent().is_some_and(|folder| folder.ends_with("log")) {
-            says(&message, &["`--at 2` restores what came before"]);
-            assert_eq!(site.restored(&["--at", "2"]), before_damage);
+        assert_contains_all(&fixture.check(4), &[&name, "is damaged", "DAMAGED: ", "1 finding"]);
+        let message = fixture.restore_error(&[], 4);
+        assert_contains_all(&message, &[&name, "is damaged"]);
+        if object.parent().is_some_and(|parent| parent.ends_with("log")) {
+            assert_contains_all(&message, &["`--at 2` restores what came before"]);
+            assert_eq!(fixture.restore_and_export(&["--at", "2"]), before_corruption);
         }
-        fs::write(&object, sound).expect("writable");
+        fs::write(&object, intact).expect("writable");
     }
-    site.check(0);
+    fixture.check(0);
 
-    let table = site.objects("files").iter().find(is_table).cloned().expect("a table");
-    fs::write(&table, vec![0; fs::read(&table).expect("a table").len()]).expect("writable");
-    says(&site.check(4), &["Delete it and restart the server"]);
-    fs::remove_file(table).expect("removable");
-    let last = entries(&site.serve("data"));
-    assert_eq!(site.restored(&[]), last);
+    let sst_file = fixture.objects("files").iter().find(is_sst_file).cloned().expect("a table");
+    fs::write(&sst_file, vec![0; fs::read(&sst_file).expect("a table").len()]).expect("writable");
+    assert_contains_all(&fixture.check(4), &["Delete it and restart the server"]);
+    fs::remove_file(sst_file).expect("removable");
+    let last = export_entries(&fixture.serve("data"));
+    assert_eq!(fixture.restore_and_export(&[]), last);
 }
 
 #[test]
-fn what_a_rule_of_the_bucket_has_deleted_is_reported_and_uploaded_again() {
-    let site = Site::new();
-    let server = site.serve("data");
+fn objects_deleted_by_lifecycle_rule_are_reported_and_reuploaded() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
     for value in ["1", "2", "3"] {
         put(&server, "k", value);
-        caught_up(&server);
+        wait_until_archived(&server);
     }
-    let last = entries(&server);
+    let last = export_entries(&server);
     server.stop();
 
-    fs::remove_file(&site.objects("log")[1]).expect("removable");
-    says(&site.check(4), &["records 2 to 2 are missing from the log", "to 20", "(revision 1)"]);
-    says(&site.refused(&[], 4), &["records 2 to 2 are missing", "--at"]);
-    site.objects("files").iter().for_each(|file| fs::remove_file(file).expect("removable"));
-    says(&site.check(4), &["files/", "is missing"]);
-    says(&site.refused(&["--at", "1"], 4), &["files/", "is missing"]);
+    fs::remove_file(&fixture.objects("log")[1]).expect("removable");
+    assert_contains_all(
+        &fixture.check(4),
+        &["records 2 to 2 are missing from the log", "to 20", "(revision 1)"],
+    );
+    assert_contains_all(&fixture.restore_error(&[], 4), &["records 2 to 2 are missing", "--at"]);
+    fixture.objects("files").iter().for_each(|file| fs::remove_file(file).expect("removable"));
+    assert_contains_all(&fixture.check(4), &["files/", "is missing"]);
+    assert_contains_all(&fixture.restore_error(&["--at", "1"], 4), &["files/", "is missing"]);
 
-    let server = site.serve("data");
+    let server = fixture.serve("data");
     server.wait_for("objects of the archive are lost");
     eventually("health says so", || {
-        health(&server)["problem"].to_string().contains("no rule of the bucket may delete by age")
+        archive_health(&server)["problem"]
+            .to_string()
+            .contains("no rule of the bucket may delete by age")
     });
-    assert_eq!(site.restored(&[]), last);
+    assert_eq!(fixture.restore_and_export(&[]), last);
 }

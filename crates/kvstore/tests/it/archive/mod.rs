@@ -22,20 +22,20 @@ use crate::support::running::{Server, eventually, expect_exit, kvstore, run, tex
 const DRAIN_MS: &str = "50000";
 
 /// A place, and data directories beside it.
-pub(crate) struct Site(TempDir);
+pub(crate) struct ArchiveFixture(TempDir);
 
-impl Site {
+impl ArchiveFixture {
     pub(crate) fn new() -> Self {
-        let site = Self(TempDir::new().expect("a directory"));
-        fs::create_dir(site.place()).expect("a directory");
-        site
+        let fixture = Self(TempDir::new().expect("a directory"));
+        fs::create_dir(fixture.location()).expect("a directory");
+        fixture
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
         self.0.path().join(name).to_str().expect("UTF-8").to_owned()
     }
 
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         self.path("place")
     }
 
@@ -43,37 +43,38 @@ impl Site {
     pub(crate) fn serve(&self, data: &str) -> Server {
         let server = Server::start(
             Path::new(&self.path(data)),
-            &["--archive", &self.place(), "--archive-every", "1", "--drain-ms", DRAIN_MS],
+            &["--archive", &self.location(), "--archive-every", "1", "--drain-ms", DRAIN_MS],
         );
-        caught_up(&server);
+        wait_until_archived(&server);
         server
     }
 
     pub(crate) fn restore(&self, data: &str, arguments: &[&str]) -> Output {
         run(
             kvstore(
-                &[&["restore", &self.place(), "--data-dir", &self.path(data)], arguments].concat(),
+                &[&["restore", &self.location(), "--data-dir", &self.path(data)], arguments]
+                    .concat(),
             ),
             b"",
         )
     }
 
     fn check(&self, code: i32) -> String {
-        expect_exit(&run(kvstore(&["check", &self.place()]), b""), code)
+        expect_exit(&run(kvstore(&["check", &self.location()]), b""), code)
     }
 
     /// The export of what a restore makes, with all metadata.
-    fn restored(&self, arguments: &[&str]) -> String {
+    fn restore_and_export(&self, arguments: &[&str]) -> String {
         expect_exit(&self.restore("restored", arguments), 0);
         expect_exit(&run(kvstore(&["check", &self.path("restored")]), b""), 0);
-        let entries = entries(&Server::start(Path::new(&self.path("restored")), &[]));
+        let exported = export_entries(&Server::start(Path::new(&self.path("restored")), &[]));
         fs::remove_dir_all(self.path("restored")).expect("removable");
-        entries
+        exported
     }
 
     /// The message of a restore that is refused, and leaves nothing behind.
     #[track_caller]
-    fn refused(&self, arguments: &[&str], code: i32) -> String {
+    fn restore_error(&self, arguments: &[&str], code: i32) -> String {
         let output = self.restore("refused", arguments);
         expect_exit(&output, code);
         assert!(!Path::new(&self.path("refused")).exists(), "{arguments:?} left a directory");
@@ -81,14 +82,14 @@ impl Site {
     }
 
     /// The objects in the folders of this name, in the order of their names.
-    fn objects(&self, folder: &str) -> Vec<PathBuf> {
-        let inside = |dir: PathBuf| {
+    fn objects(&self, dir_name: &str) -> Vec<PathBuf> {
+        let children = |dir: PathBuf| {
             fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path())
         };
-        let place = PathBuf::from(self.place());
-        let mut objects: Vec<_> = inside(place.clone())
-            .chain([place])
-            .flat_map(|parent| inside(parent.join(folder)))
+        let location = PathBuf::from(self.location());
+        let mut objects: Vec<_> = children(location.clone())
+            .chain([location])
+            .flat_map(|parent| children(parent.join(dir_name)))
             .collect();
         objects.sort_by_key(|path| path.file_name().map(ToOwned::to_owned));
         objects
@@ -106,43 +107,46 @@ impl Site {
 }
 
 /// The member `archive` of health.
-fn health(server: &Server) -> Value {
-    let answer = server.http_get("/kv-store/v1/health/");
-    let health: Value =
-        serde_json::from_str(answer.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-    health.get("archive").cloned().unwrap_or_default()
+fn archive_health(server: &Server) -> Value {
+    let response = server.http_get("/kv-store/v1/health/");
+    let archive_health: Value =
+        serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    archive_health.get("archive").cloned().unwrap_or_default()
 }
 
 #[track_caller]
-pub(crate) fn caught_up(server: &Server) {
+pub(crate) fn wait_until_archived(server: &Server) {
     eventually("the archive has all", || {
-        health(server).get("behind_seconds").is_some_and(|behind| behind == 0)
+        archive_health(server).get("behind_seconds").is_some_and(|behind| behind == 0)
     });
 }
 
 /// Waits until the archive's problem in health contains this text, and returns the whole problem.
 #[track_caller]
-fn problem_with(server: &Server, part: &str) -> String {
+fn wait_for_problem(server: &Server, part: &str) -> String {
     let mut problem = String::new();
     eventually(part, || {
-        problem =
-            health(server).get("problem").and_then(Value::as_str).unwrap_or_default().to_owned();
+        problem = archive_health(server)
+            .get("problem")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned();
         problem.contains(part)
     });
     problem
 }
 
 /// Runs the first `kvstore` command in a message that starts with these words, after replacing its placeholder.
-fn run_suggested(message: &str, start: &str, new_dir: &str, more: &[&str]) -> Output {
+fn run_suggested(message: &str, start: &str, new_dir: &str, extra_arguments: &[&str]) -> Output {
     let command = message
         .split('`')
         .find_map(|part| part.strip_prefix("kvstore ").filter(|rest| rest.starts_with(start)))
         .expect("a command");
     let command = command.replace("NEW_DIR", new_dir);
-    run(kvstore(&[&command.split(' ').collect::<Vec<_>>(), more].concat()), b"")
+    run(kvstore(&[&command.split(' ').collect::<Vec<_>>(), extra_arguments].concat()), b"")
 }
 
-fn entries(server: &Server) -> String {
+fn export_entries(server: &Server) -> String {
     expect_exit(&server.client(&["export", "-", "--with-metadata"], b""), 0)
 }
 
@@ -153,8 +157,8 @@ fn put(server: &Server, key: &str, value: &str) -> (String, String) {
         0,
     ))
     .expect("an entry");
-    let member = |name| entry.get(name).expect("a member").to_string().trim_matches('"').to_owned();
-    (member("revision"), member("updated_at"))
+    let field = |name| entry.get(name).expect("a member").to_string().trim_matches('"').to_owned();
+    (field("revision"), field("updated_at"))
 }
 
 /// The histories that a message lists as restorable, the newest first.
@@ -169,6 +173,6 @@ fn histories(message: &str) -> Vec<&str> {
 }
 
 #[track_caller]
-fn says(message: &str, parts: &[&str]) {
+fn assert_contains_all(message: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| message.contains(part)), "{parts:?} are not all in: {message}");
 }

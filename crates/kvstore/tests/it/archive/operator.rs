@@ -4,19 +4,23 @@ use std::{fs, path::Path, process::Output};
 
 use serde_json::Value;
 
-use super::{DRAIN_MS, Site, caught_up, entries, problem_with, put, says};
+use super::{
+    ArchiveFixture, DRAIN_MS, assert_contains_all, export_entries, put, wait_for_problem,
+    wait_until_archived,
+};
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
-fn status(site: &Site, arguments: &[&str]) -> Output {
-    run(kvstore(&[&["archive", "status", &site.place()], arguments].concat()), b"")
+fn status(fixture: &ArchiveFixture, arguments: &[&str]) -> Output {
+    run(kvstore(&[&["archive", "status", &fixture.location()], arguments].concat()), b"")
 }
 
-fn drill(site: &Site, arguments: &[&str]) -> Output {
-    let scratch = site.path("scratch");
+fn drill(fixture: &ArchiveFixture, arguments: &[&str]) -> Output {
+    let scratch = fixture.path("scratch");
     fs::create_dir(&scratch).expect("a directory");
     let output = run(
         kvstore(
-            &[&["check", &site.place(), "--restore", "--temp-dir", &scratch], arguments].concat(),
+            &[&["check", &fixture.location(), "--restore", "--temp-dir", &scratch], arguments]
+                .concat(),
         ),
         b"",
     );
@@ -26,99 +30,112 @@ fn drill(site: &Site, arguments: &[&str]) -> Output {
 
 #[test]
 fn a_requested_snapshot_repairs_an_archive_with_a_corrupt_log_object() {
-    let site = Site::new();
-    let server = site.serve("data");
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
     put(&server, "k", "1");
-    caught_up(&server);
-    fs::write(site.objects("log").pop().expect("an object"), "corrupt").expect("writable");
+    wait_until_archived(&server);
+    fs::write(fixture.objects("log").pop().expect("an object"), "corrupt").expect("writable");
     put(&server, "k", "2");
-    caught_up(&server);
-    says(&site.check(4), &["is damaged", "Run `kvstore archive snapshot`"]);
-    expect_exit(&drill(&site, &[]), 4);
+    wait_until_archived(&server);
+    assert_contains_all(&fixture.check(4), &["is damaged", "Run `kvstore archive snapshot`"]);
+    expect_exit(&drill(&fixture, &[]), 4);
 
-    says(&expect_exit(&server.client(&["archive", "snapshot"], b""), 0), &["is in the archive"]);
-    assert_eq!(site.restored(&[]), entries(&server));
-    says(&site.check(4), &["affects only earlier points in time"]);
-    expect_exit(&drill(&site, &[]), 0);
+    assert_contains_all(
+        &expect_exit(&server.client(&["archive", "snapshot"], b""), 0),
+        &["is in the archive"],
+    );
+    assert_eq!(fixture.restore_and_export(&[]), export_entries(&server));
+    assert_contains_all(&fixture.check(4), &["affects only earlier points in time"]);
+    expect_exit(&drill(&fixture, &[]), 0);
 }
 
 #[test]
 fn a_snapshot_request_fails_without_an_archive_and_while_uploads_fail() {
-    let site = Site::new();
+    let fixture = ArchiveFixture::new();
     let output =
-        Server::start(Path::new(&site.path("plain")), &[]).client(&["archive", "snapshot"], b"");
+        Server::start(Path::new(&fixture.path("plain")), &[]).client(&["archive", "snapshot"], b"");
     expect_exit(&output, 2);
-    says(&text(&output.stderr), &["does not write an archive"]);
+    assert_contains_all(&text(&output.stderr), &["does not write an archive"]);
 
-    let server = site.serve("data");
-    fs::rename(site.place(), site.path("unmounted")).expect("movable");
+    let server = fixture.serve("data");
+    fs::rename(fixture.location(), fixture.path("unmounted")).expect("movable");
     let output = server.client(&["archive", "snapshot", "--timeout", "3"], b"");
     expect_exit(&output, 2);
-    says(&text(&output.stderr), &["the snapshot is failing", "there is no directory"]);
+    assert_contains_all(
+        &text(&output.stderr),
+        &["the snapshot is failing", "there is no directory"],
+    );
 }
 
 #[test]
 fn status_and_the_drill_report_what_can_be_restored() {
-    let site = Site::new();
-    expect_exit(&status(&site, &[]), 3);
-    let server = site.serve("data");
+    let fixture = ArchiveFixture::new();
+    expect_exit(&status(&fixture, &[]), 3);
+    let server = fixture.serve("data");
     let (_, time) = put(&server, "k", "1");
     server.stop();
 
-    says(
-        &expect_exit(&status(&site, &[]), 0),
+    assert_contains_all(
+        &expect_exit(&status(&fixture, &[]), 0),
         &["(restored by default)", "1 snapshot,", &format!("to {time} (revision 1)")],
     );
     let listed: Value =
-        serde_json::from_str(&expect_exit(&status(&site, &["-o", "json"]), 0)).expect("JSON");
+        serde_json::from_str(&expect_exit(&status(&fixture, &["-o", "json"]), 0)).expect("JSON");
     assert_eq!(listed["histories"][0]["restorable"][0]["to_revision"], 1, "{listed}");
-    says(
-        &expect_exit(&drill(&site, &[]), 0),
+    assert_contains_all(
+        &expect_exit(&drill(&fixture, &[]), 0),
         &[&format!("revision 1; the last write was at {time}"), "seconds ago", "sound: "],
     );
     let drilled: Value =
-        serde_json::from_str(&expect_exit(&drill(&site, &["-o", "json"]), 0)).expect("JSON");
+        serde_json::from_str(&expect_exit(&drill(&fixture, &["-o", "json"]), 0)).expect("JSON");
     assert!(
         drilled["last_write"] == *time && drilled["last_write_age_seconds"].is_u64(),
         "{drilled}"
     );
 
-    fs::remove_file(&site.objects("files")[0]).expect("removable");
-    says(
-        &expect_exit(&status(&site, &[]), 4),
+    fs::remove_file(&fixture.objects("files")[0]).expect("removable");
+    assert_contains_all(
+        &expect_exit(&status(&fixture, &[]), 4),
         &["is missing", "the latest state cannot be restored"],
     );
-    expect_exit(&drill(&site, &[]), 4);
+    expect_exit(&drill(&fixture, &[]), 4);
 }
 
 #[test]
 fn deleted_files_or_log_objects_are_noticed_and_replaced_under_writes() {
-    for folder in ["files", "log", "snapshots"] {
-        let site = Site::new();
-        let server = site.serve("data");
+    for dir_name in ["files", "log", "snapshots"] {
+        let fixture = ArchiveFixture::new();
+        let server = fixture.serve("data");
         put(&server, "k", "1");
-        caught_up(&server);
-        site.objects(folder).iter().for_each(|object| fs::remove_file(object).expect("removable"));
+        wait_until_archived(&server);
+        fixture
+            .objects(dir_name)
+            .iter()
+            .for_each(|object| fs::remove_file(object).expect("removable"));
         put(&server, "k", "2");
-        problem_with(&server, "were deleted from the archive");
-        caught_up(&server);
-        assert_eq!(site.restored(&[]), entries(&server), "after deleting {folder}");
+        wait_for_problem(&server, "were deleted from the archive");
+        wait_until_archived(&server);
+        assert_eq!(
+            fixture.restore_and_export(&[]),
+            export_entries(&server),
+            "after deleting {dir_name}"
+        );
     }
 }
 
 #[test]
 fn a_shutdown_replaces_objects_that_were_deleted_since_the_last_verification() {
-    let site = Site::new();
+    let fixture = ArchiveFixture::new();
     // With this interval, no periodic verification runs during the first 40 seconds.
     let server = Server::start(
-        Path::new(&site.path("data")),
-        &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
+        Path::new(&fixture.path("data")),
+        &["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
     );
-    caught_up(&server);
+    wait_until_archived(&server);
     expect_exit(&server.client(&["archive", "snapshot"], b""), 0);
     put(&server, "k", "v");
-    let last = entries(&server);
-    site.objects("files").iter().for_each(|object| drop(fs::remove_file(object)));
+    let last = export_entries(&server);
+    fixture.objects("files").iter().for_each(|object| drop(fs::remove_file(object)));
     server.stop();
-    assert_eq!(site.restored(&[]), last);
+    assert_eq!(fixture.restore_and_export(&[]), last);
 }

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Stdio};
 
 use serde_json::Value;
 
-use super::{DRAIN_MS, Site, entries, put, says};
+use super::{ArchiveFixture, DRAIN_MS, assert_contains_all, export_entries, put};
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
@@ -21,44 +21,49 @@ fn database_bytes(path: &Path) -> u64 {
 
 #[test]
 fn a_restore_does_not_need_disk_space_for_the_log_that_it_replays() {
-    let site = Site::new();
-    let server = site.serve("data");
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
     for round in 0..200_u8 {
         expect_exit(
             &server.client(&["put", "overwritten", "-"], &vec![b'a' + round % 26; 1 << 20]),
             0,
         );
     }
-    let last = entries(&server);
+    let last = export_entries(&server);
     server.stop();
-    let mut restore = kvstore(&["restore", &site.place(), "--data-dir", &site.path("restored")]);
+    let mut restore =
+        kvstore(&["restore", &fixture.location(), "--data-dir", &fixture.path("restored")]);
     let (mut child, mut peak) = (
         restore.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the command starts"),
         0,
     );
     eventually("the restore ends", || {
-        peak = peak.max(database_bytes(Path::new(&site.path("restored/db-000001"))));
+        peak = peak.max(database_bytes(Path::new(&fixture.path("restored/db-000001"))));
         child.try_wait().expect("a status").is_some()
     });
     assert!(child.wait().expect("a status").success());
     assert!(peak < 100 << 20, "the restore of 1 MiB of data used {peak} bytes");
-    assert!(entries(&Server::start(Path::new(&site.path("restored")), &[])) == last);
+    assert!(export_entries(&Server::start(Path::new(&fixture.path("restored")), &[])) == last);
 }
 
 #[test]
-fn tokens_survive_a_restore_on_request_and_are_counted_otherwise() {
-    let site = Site::new();
+fn restore_keeps_tokens_on_request_or_reports_how_many_it_dropped() {
+    let fixture = ArchiveFixture::new();
     let serve = |data: &str, arguments: &[&str]| {
-        Server::start_with(Path::new(&site.path(data)), arguments, &[("KVSTORE_TOKEN", ROOT_TOKEN)])
+        Server::start_with(
+            Path::new(&fixture.path(data)),
+            arguments,
+            &[("KVSTORE_TOKEN", ROOT_TOKEN)],
+        )
     };
-    let server = serve("data", &["--archive", &site.place(), "--drain-ms", DRAIN_MS]);
+    let server = serve("data", &["--archive", &fixture.location(), "--drain-ms", DRAIN_MS]);
     let as_root = |arguments: &[&str]| {
         expect_exit(&server.client(&[arguments, &["--token", ROOT_TOKEN]].concat(), b""), 0)
     };
     let [application, revoked, _] = ["application", "revoked", "other"]
         .map(|name| as_root(&["token", "create", name, "--rights", "write"]));
     as_root(&["token", "revoke", "revoked"]);
-    as_root(&["backup", &site.path("backup")]);
+    as_root(&["backup", &fixture.path("backup")]);
     expect_exit(&server.client(&["archive", "snapshot", "--token", application.trim()], b""), 2);
     server.stop();
 
@@ -66,8 +71,11 @@ fn tokens_survive_a_restore_on_request_and_are_counted_otherwise() {
         let restore = |data: &str, flags: &[&str]| {
             run(
                 kvstore(
-                    &[&["restore", &site.path(source), "--data-dir", &site.path(data)], flags]
-                        .concat(),
+                    &[
+                        &["restore", &fixture.path(source), "--data-dir", &fixture.path(data)],
+                        flags,
+                    ]
+                    .concat(),
                 ),
                 b"",
             )
@@ -77,7 +85,7 @@ fn tokens_survive_a_restore_on_request_and_are_counted_otherwise() {
         };
         let (dropped, kept) = (format!("{source}-dropped"), format!("{source}-kept"));
         let output = restore(&dropped, &["-o", "json"]);
-        says(&text(&output.stderr), &["2 API tokens were dropped", "--keep-tokens"]);
+        assert_contains_all(&text(&output.stderr), &["2 API tokens were dropped", "--keep-tokens"]);
         assert_eq!(
             serde_json::from_str::<Value>(&expect_exit(&output, 0)).expect("JSON")["tokens_dropped"],
             2
@@ -93,16 +101,16 @@ fn tokens_survive_a_restore_on_request_and_are_counted_otherwise() {
 
 #[test]
 fn two_restores_of_the_same_point_issue_different_revisions() {
-    let site = Site::new();
-    let server = site.serve("data");
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
     let (point, _) = put(&server, "k", "original");
     server.stop();
     let first_revision = |name: &str, is_archived: bool| {
-        expect_exit(&site.restore(name, &["--at", &point]), 0);
+        expect_exit(&fixture.restore(name, &["--at", &point]), 0);
         let server = if is_archived {
-            site.serve(name)
+            fixture.serve(name)
         } else {
-            Server::start(Path::new(&site.path(name)), &[])
+            Server::start(Path::new(&fixture.path(name)), &[])
         };
         let (revision, _) = put(&server, "k", name);
         server.stop();
@@ -118,12 +126,12 @@ fn two_restores_of_the_same_point_issue_different_revisions() {
 
 #[test]
 fn the_suggested_start_command_keeps_archiving() {
-    let site = Site::new();
-    site.serve("data").stop();
+    let fixture = ArchiveFixture::new();
+    fixture.serve("data").stop();
     let expected = format!(
         "start it with: kvstore serve --data-dir '{}' --archive {}\n",
-        site.path("my data"),
-        site.place()
+        fixture.path("my data"),
+        fixture.location()
     );
-    says(&expect_exit(&site.restore("my data", &[]), 0), &[&expected]);
+    assert_contains_all(&expect_exit(&fixture.restore("my data", &[]), 0), &[&expected]);
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use tempfile::TempDir;
 
 use crate::{
-    backup::create::filled,
+    backup::create::start_filled_server,
     support::running::{Server, expect_exit, kvstore, run, text},
 };
 
@@ -16,21 +16,22 @@ fn check(dir: &Path) -> std::process::Output {
 }
 
 /// Every file below a directory, with its contents and the time of its last change.
-fn everything(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
+fn read_all_files(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
-            found.extend(everything(&path));
+            found.extend(read_all_files(&path));
         } else {
-            let changed = fs::metadata(&path).and_then(|file| file.modified()).expect("a time");
-            found.insert(path.display().to_string(), (fs::read(&path).expect("readable"), changed));
+            let modified = fs::metadata(&path).and_then(|file| file.modified()).expect("a time");
+            found
+                .insert(path.display().to_string(), (fs::read(&path).expect("readable"), modified));
         }
     }
     found
 }
 
-fn flip_the_largest_file(dir: &Path) {
+fn flip_bit_in_largest_file(dir: &Path) {
     let files =
         fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     let largest =
@@ -42,21 +43,21 @@ fn flip_the_largest_file(dir: &Path) {
 }
 
 #[test]
-fn a_sound_store_and_its_backup_are_sound_and_left_as_they_were() {
+fn intact_store_and_backup_pass_and_are_not_modified() {
     let dir = TempDir::new().expect("a directory");
-    let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-    let server = filled(&data, &[]);
+    let (data, backup_dir) = (dir.path().join("data"), dir.path().join("copy"));
+    let server = start_filled_server(&data, &[]);
     expect_exit(&server.client(&["put", "small", "v", "--ttl", "1000"], b""), 0);
-    expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
+    expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
     let busy = check(&data);
     expect_exit(&busy, 3);
     assert!(text(&busy.stderr).contains("in use"), "{}", text(&busy.stderr));
     server.stop();
-    for place in [&data, &copy] {
-        let before = everything(place);
-        let said = expect_exit(&check(place), 0);
-        assert!(said.starts_with("sound: ") && said.contains("revision 13"), "{said}");
-        assert!(everything(place) == before, "something in {} was changed", place.display());
+    for path in [&data, &backup_dir] {
+        let before = read_all_files(path);
+        let report = expect_exit(&check(path), 0);
+        assert!(report.starts_with("sound: ") && report.contains("revision 13"), "{report}");
+        assert!(read_all_files(path) == before, "something in {} was changed", path.display());
     }
     let mut by_flag = kvstore(&["check", "--data-dir"]);
     by_flag.arg(&data);
@@ -64,29 +65,34 @@ fn a_sound_store_and_its_backup_are_sound_and_left_as_they_were() {
 }
 
 #[test]
-fn damage_is_named_counted_and_has_an_exit_code() {
+fn corruption_is_reported_counted_and_sets_the_exit_code() {
     let dir = TempDir::new().expect("a directory");
-    let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-    let server = filled(&data, &[]);
-    expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
+    let (data, backup_dir) = (dir.path().join("data"), dir.path().join("copy"));
+    let server = start_filled_server(&data, &[]);
+    expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
     server.stop();
-    flip_the_largest_file(&data.join("db-000001"));
-    flip_the_largest_file(&copy.join("db"));
-    let said = expect_exit(&check(&data), 4);
+    flip_bit_in_largest_file(&data.join("db-000001"));
+    flip_bit_in_largest_file(&backup_dir.join("db"));
+    let report = expect_exit(&check(&data), 4);
     assert!(
-        said.contains("can't be read") && said.contains("DAMAGED: ") && said.contains("finding"),
-        "{said}"
+        report.contains("can't be read")
+            && report.contains("DAMAGED: ")
+            && report.contains("finding"),
+        "{report}"
     );
-    let said = expect_exit(&check(&copy), 4);
-    assert!(said.contains("checksum that it was written with"), "{said}");
-    fs::remove_file(copy.join("kvstore-backup.b3")).expect("removable");
-    let said = expect_exit(&check(&copy), 4);
-    assert!(said.contains("kvstore-backup.b3 is missing") && said.contains("1 finding "), "{said}");
+    let report = expect_exit(&check(&backup_dir), 4);
+    assert!(report.contains("checksum that it was written with"), "{report}");
+    fs::remove_file(backup_dir.join("kvstore-backup.b3")).expect("removable");
+    let report = expect_exit(&check(&backup_dir), 4);
+    assert!(
+        report.contains("kvstore-backup.b3 is missing") && report.contains("1 finding "),
+        "{report}"
+    );
 }
 
 /// What `kill -9` in the middle of a write leaves is no damage: it is said, and not cut.
 #[test]
-fn a_torn_end_of_the_log_is_reported_and_stays() {
+fn torn_log_tail_is_reported_but_not_truncated() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let mut server = Server::start(&data, &[]);
@@ -104,13 +110,13 @@ fn a_torn_end_of_the_log_is_reported_and_stays() {
     bytes.resize(bytes.len().max(sector + 5_000), 0);
     bytes[end..sector].fill(0x55);
     fs::write(&log, &bytes).expect("writable");
-    let said = expect_exit(&check(&data), 0);
+    let report = expect_exit(&check(&data), 0);
     assert!(
-        said.contains("note: ")
-            && said.contains("was cut off")
-            && said.contains(&format!("from offset {end} on"))
-            && said.contains("sound: "),
-        "{said}"
+        report.contains("note: ")
+            && report.contains("was cut off")
+            && report.contains(&format!("from offset {end} on"))
+            && report.contains("sound: "),
+        "{report}"
     );
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was cut");
     let server = Server::start(&data, &[]);
@@ -119,7 +125,7 @@ fn a_torn_end_of_the_log_is_reported_and_stays() {
 }
 
 #[test]
-fn what_can_not_be_checked_is_refused_with_advice() {
+fn uncheckable_directory_is_rejected_with_a_hint() {
     let dir = TempDir::new().expect("a directory");
     fs::write(dir.path().join("thesis.tex"), "words").expect("a file");
     expect_exit(&check(dir.path()), 3);
@@ -133,15 +139,15 @@ fn what_can_not_be_checked_is_refused_with_advice() {
 
 /// The first damaged file hid all others, and what the files hold.
 #[test]
-fn all_that_is_wrong_with_a_small_backup_is_told() {
+fn every_corrupt_file_in_a_small_backup_is_reported() {
     let dir = TempDir::new().expect("a directory");
-    let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-    let server = filled(&data, &[]);
-    expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
+    let (data, backup_dir) = (dir.path().join("data"), dir.path().join("copy"));
+    let server = start_filled_server(&data, &[]);
+    expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
     server.stop();
-    flip_the_largest_file(&copy.join("db"));
-    let identity = copy.join("db/IDENTITY");
-    let options = fs::read_dir(copy.join("db"))
+    flip_bit_in_largest_file(&backup_dir.join("db"));
+    let identity = backup_dir.join("db/IDENTITY");
+    let options = fs::read_dir(backup_dir.join("db"))
         .expect("a directory")
         .map(|entry| entry.expect("an entry").path());
     let other = if identity.exists() {
@@ -153,12 +159,12 @@ fn all_that_is_wrong_with_a_small_backup_is_told() {
     let mut bytes = fs::read(&other).expect("readable");
     *bytes.first_mut().expect("a byte") ^= 1;
     fs::write(&other, bytes).expect("writable");
-    let said = expect_exit(&check(&copy), 4);
+    let report = expect_exit(&check(&backup_dir), 4);
     let name = other.file_name().expect("a name").to_string_lossy().into_owned();
     assert!(
-        said.contains(".blob does not have the checksum")
-            && said.contains(&format!("{name} does not have the checksum")),
-        "{said}"
+        report.contains(".blob does not have the checksum")
+            && report.contains(&format!("{name} does not have the checksum")),
+        "{report}"
     );
-    assert!(!said.contains("(0 records"), "what the files hold was not looked at: {said}");
+    assert!(!report.contains("(0 records"), "what the files hold was not looked at: {report}");
 }

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
 
 /// A server with some megabytes that can't be made smaller.
-pub(crate) fn filled(data: &Path, arguments: &[&str]) -> Server {
+pub(crate) fn start_filled_server(data: &Path, arguments: &[&str]) -> Server {
     let server = Server::start(data, arguments);
     for number in 0..12_u8 {
         let mut noise = vec![0; 1 << 20];
@@ -30,34 +30,35 @@ pub(crate) fn filled(data: &Path, arguments: &[&str]) -> Server {
     server
 }
 
-fn checkpoints(data: &Path) -> usize {
+fn checkpoint_count(data: &Path) -> usize {
     std::fs::read_dir(data.join("checkpoints")).map_or(0, Iterator::count)
 }
 
 /// Names in a directory.
-pub(crate) fn names(dir: &Path) -> Vec<String> {
-    let mut names: Vec<_> = std::fs::read_dir(dir)
+pub(crate) fn file_names(dir: &Path) -> Vec<String> {
+    let mut file_names: Vec<_> = std::fs::read_dir(dir)
         .expect("a directory")
         .map(|file| file.expect("an entry").file_name().to_string_lossy().into_owned())
         .collect();
-    names.sort();
-    names
+    file_names.sort();
+    file_names
 }
 
 /// Writes numbers in order, each in one batch under three keys, until it is told to stop.
-struct Writer {
+struct SequenceWriter {
     acknowledged: Arc<AtomicU64>,
-    over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
-impl Writer {
+impl SequenceWriter {
     fn start(url: &str) -> Self {
-        let (acknowledged, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (acknowledged, should_stop) =
+            (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let thread = std::thread::spawn({
-            let (acknowledged, over, client) = (
+            let (acknowledged, should_stop, client) = (
                 Arc::clone(&acknowledged),
-                Arc::clone(&over),
+                Arc::clone(&should_stop),
                 Client::new(url, None).expect("a URL"),
             );
             move || {
@@ -80,14 +81,14 @@ impl Writer {
                         ];
                         client.batch(&items, None).await.expect("a batch is applied");
                         acknowledged.store(number, Ordering::SeqCst);
-                        if over.load(Ordering::SeqCst) {
+                        if should_stop.load(Ordering::SeqCst) {
                             return;
                         }
                     }
                 });
             }
         });
-        Self { acknowledged, over, thread }
+        Self { acknowledged, should_stop, thread }
     }
 
     fn acknowledged(&self) -> u64 {
@@ -96,22 +97,22 @@ impl Writer {
 
     /// The last number that was acknowledged.
     fn stop(self) -> u64 {
-        self.over.store(true, Ordering::SeqCst);
+        self.should_stop.store(true, Ordering::SeqCst);
         self.thread.join().expect("every batch was applied");
         self.acknowledged.load(Ordering::SeqCst)
     }
 }
 
 #[test]
-fn what_was_acknowledged_before_a_backup_is_in_it_and_it_is_one_consistent_prefix() {
+fn backup_is_a_consistent_prefix_with_all_acknowledged_writes() {
     let dir = TempDir::new().expect("a directory");
-    let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-    let server = filled(&data, &[]);
-    let writer = Writer::start(&server.url);
+    let (data, backup_dir) = (dir.path().join("data"), dir.path().join("copy"));
+    let server = start_filled_server(&data, &[]);
+    let writer = SequenceWriter::start(&server.url);
     eventually("some numbers are written", || writer.acknowledged() > 200);
     let before = writer.acknowledged();
-    let said = expect_exit(
-        &server.client(&["backup", copy.to_str().expect("UTF-8"), "--rate-mb", "20"], b""),
+    let output = expect_exit(
+        &server.client(&["backup", backup_dir.to_str().expect("UTF-8"), "--rate-mb", "20"], b""),
         0,
     );
     let after = writer.acknowledged();
@@ -119,12 +120,12 @@ fn what_was_acknowledged_before_a_backup_is_in_it_and_it_is_one_consistent_prefi
     eventually("some more numbers are written", || writer.acknowledged() > after + 200);
     writer.stop();
     server.stop();
-    assert_eq!(checkpoints(&data), 0, "the copy that was read is gone");
+    assert_eq!(checkpoint_count(&data), 0, "the copy that was read is gone");
 
     std::fs::remove_dir_all(&data).expect("wiped");
-    let restored = run(restore(&copy, &data), b"");
+    let restored = run(restore(&backup_dir, &data), b"");
     let restored = expect_exit(&restored, 0);
-    let revision = said
+    let revision = output
         .strip_prefix("backed up revision ")
         .and_then(|rest| rest.split_whitespace().next())
         .expect("a revision");
@@ -164,7 +165,7 @@ pub(crate) fn restore(backup: &Path, data: &Path) -> std::process::Command {
 }
 
 #[test]
-fn a_backup_goes_into_a_new_or_empty_directory_and_leaves_nothing_beside_it() {
+fn backup_requires_new_or_empty_directory_and_leaves_no_temp_files() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
@@ -172,27 +173,27 @@ fn a_backup_goes_into_a_new_or_empty_directory_and_leaves_nothing_beside_it() {
     std::fs::create_dir(path("empty")).expect("a directory");
     for name in ["new", "empty"] {
         expect_exit(&server.client(&["backup", &path(name)], b""), 0);
-        let found = names(Path::new(&path(name)));
+        let found = file_names(Path::new(&path(name)));
         assert_eq!(found, ["db", "kvstore-backup.b3", "kvstore-backup.json"], "{name}");
     }
-    assert_eq!(names(dir.path()), ["data", "empty", "new"]);
+    assert_eq!(file_names(dir.path()), ["data", "empty", "new"]);
     for name in ["new", "data", "new/kvstore-backup.json", "nowhere/else"] {
-        let refused = server.client(&["backup", &path(name)], b"");
-        expect_exit(&refused, 3);
-        assert!(text(&refused.stderr).contains(&path(name)), "{name}: {}", text(&refused.stderr));
+        let rejected = server.client(&["backup", &path(name)], b"");
+        expect_exit(&rejected, 3);
+        assert!(text(&rejected.stderr).contains(&path(name)), "{name}: {}", text(&rejected.stderr));
     }
     std::fs::create_dir(path("later.partial")).expect("a directory");
-    let refused = server.client(&["backup", &path("later")], b"");
-    expect_exit(&refused, 3);
-    assert!(text(&refused.stderr).contains("later.partial"), "{}", text(&refused.stderr));
+    let rejected = server.client(&["backup", &path("later")], b"");
+    expect_exit(&rejected, 3);
+    assert!(text(&rejected.stderr).contains("later.partial"), "{}", text(&rejected.stderr));
     server.stop();
-    let unreachable = server_is_gone(&path("unreachable"), 7);
+    let unreachable = backup_without_server(&path("unreachable"), 7);
     assert!(unreachable.contains("kvstore serve"), "{unreachable}");
     assert!(!dir.path().join("unreachable.partial").exists());
 }
 
 /// What a backup says that no server answers.
-fn server_is_gone(target: &str, code: i32) -> String {
+fn backup_without_server(target: &str, code: i32) -> String {
     let output = run(kvstore(&["backup", target, "--url", "http://127.0.0.1:1"]), b"");
     expect_exit(&output, code);
     text(&output.stderr)
@@ -200,55 +201,56 @@ fn server_is_gone(target: &str, code: i32) -> String {
 
 /// The server made a copy for a client that had nowhere to put it, and refused the next client until it saw that the first was gone.
 #[test]
-fn a_directory_that_can_not_be_made_is_refused_before_the_server_is_asked() {
+fn invalid_destination_is_rejected_before_contacting_the_server() {
     let dir = TempDir::new().expect("a directory");
-    let said = server_is_gone(&dir.path().join("nowhere/else").display().to_string(), 3);
-    assert!(said.contains("nowhere/else.partial"), "{said}");
+    let stderr = backup_without_server(&dir.path().join("nowhere/else").display().to_string(), 3);
+    assert!(stderr.contains("nowhere/else.partial"), "{stderr}");
 }
 
 /// The copy was written beside the link, or on the disk above a mount, and could not be given its name in the end.
 #[test]
-fn a_backup_does_not_take_the_place_of_a_link() {
+fn backup_does_not_replace_a_symlink() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     std::fs::create_dir(dir.path().join("elsewhere")).expect("a directory");
     let link = dir.path().join("link");
     std::os::unix::fs::symlink(dir.path().join("elsewhere"), &link).expect("a link");
-    let refused = server.client(&["backup", &link.display().to_string()], b"");
-    expect_exit(&refused, 3);
+    let rejected = server.client(&["backup", &link.display().to_string()], b"");
+    expect_exit(&rejected, 3);
     assert!(
-        text(&refused.stderr).contains("name a new directory in it"),
+        text(&rejected.stderr).contains("name a new directory in it"),
         "{}",
-        text(&refused.stderr)
+        text(&rejected.stderr)
     );
-    assert_eq!(names(dir.path()), ["data", "elsewhere", "link"]);
+    assert_eq!(file_names(dir.path()), ["data", "elsewhere", "link"]);
     let inside = link.join("backup");
     expect_exit(&server.client(&["backup", &inside.display().to_string()], b""), 0);
     server.stop();
 }
 
 #[test]
-fn a_backup_needs_the_token() {
+fn backup_requires_a_token() {
     let dir = TempDir::new().expect("a directory");
     let server =
         Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
     let target = dir.path().join("copy");
     let target = target.to_str().expect("UTF-8");
-    let refused = server.client(&["backup", target], b"");
-    expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("KVSTORE_TOKEN"), "{}", text(&refused.stderr));
+    let rejected = server.client(&["backup", target], b"");
+    expect_exit(&rejected, 2);
+    assert!(text(&rejected.stderr).contains("KVSTORE_TOKEN"), "{}", text(&rejected.stderr));
     expect_exit(&server.client(&["backup", target, "--token", "secret-token"], b""), 0);
     server.stop();
 }
 
 #[test]
-fn a_server_without_room_on_its_disk_makes_no_copies() {
+fn server_low_on_disk_space_rejects_backups() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
-    let refused = server.client(&["backup", dir.path().join("copy").to_str().expect("UTF-8")], b"");
-    expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("make room on the disk"), "{}", text(&refused.stderr));
-    assert_eq!(names(dir.path()), ["data"]);
+    let rejected =
+        server.client(&["backup", dir.path().join("copy").to_str().expect("UTF-8")], b"");
+    expect_exit(&rejected, 2);
+    assert!(text(&rejected.stderr).contains("make room on the disk"), "{}", text(&rejected.stderr));
+    assert_eq!(file_names(dir.path()), ["data"]);
     server.stop();
 }
 
@@ -264,87 +266,87 @@ fn begin_backup(server: &Server, rate_mb: u32) -> TcpStream {
         "GET /kv-store/v1/backup/?rate_mb={rate_mb} HTTP/1.1\r\nHost: localhost\r\n\r\n"
     )
     .expect("a request is sent");
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
+    let mut headers = Vec::new();
+    while !headers.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
         stream.read_exact(&mut byte).expect("the head of an answer");
-        head.extend(byte);
+        headers.extend(byte);
     }
-    assert!(head.starts_with(b"HTTP/1.1 200 "), "{}", text(&head));
+    assert!(headers.starts_with(b"HTTP/1.1 200 "), "{}", text(&headers));
     stream
 }
 
 #[test]
-fn a_slow_client_does_not_keep_others_from_their_backups() {
+fn slow_client_does_not_block_other_backups() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = filled(&data, &[]);
+    let server = start_filled_server(&data, &[]);
     let slow = slow_backup(&server);
     let target = dir.path().join("copy");
     expect_exit(&server.client(&["backup", target.to_str().expect("UTF-8")], b""), 0);
-    assert_eq!(checkpoints(&data), 1, "the slow one goes on");
+    assert_eq!(checkpoint_count(&data), 1, "the slow one goes on");
     drop(slow);
-    eventually("the copy of the client that went away is removed", || checkpoints(&data) == 0);
+    eventually("the copy of the client that went away is removed", || checkpoint_count(&data) == 0);
     server.stop();
 }
 
 #[test]
-fn a_client_that_stopped_reading_loses_its_turn_to_the_next() {
+fn stalled_client_loses_its_backup_slot_to_the_next_client() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = filled(&data, &[]);
+    let server = start_filled_server(&data, &[]);
     let stalled: Vec<_> = (0..BACKUPS_MAX).map(|_| begin_backup(&server, 0)).collect();
-    assert_eq!(checkpoints(&data), BACKUPS_MAX);
+    assert_eq!(checkpoint_count(&data), BACKUPS_MAX);
     let target = dir.path().join("copy");
     let target = target.to_str().expect("UTF-8");
-    let refused = server.client(&["backup", target], b"");
-    expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("under way already"), "{}", text(&refused.stderr));
-    let takes_a_turn = || Ok(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200 "));
-    wait_until("one of them loses its turn", DEADLINE, takes_a_turn).expect("it does");
-    assert_eq!(checkpoints(&data), BACKUPS_MAX - 1, "the others go on");
+    let rejected = server.client(&["backup", target], b"");
+    expect_exit(&rejected, 2);
+    assert!(text(&rejected.stderr).contains("under way already"), "{}", text(&rejected.stderr));
+    let acquires_slot = || Ok(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200 "));
+    wait_until("one of them loses its turn", DEADLINE, acquires_slot).expect("it does");
+    assert_eq!(checkpoint_count(&data), BACKUPS_MAX - 1, "the others go on");
     drop(stalled);
     server.stop();
 }
 
 #[test]
-fn a_shutdown_does_not_wait_for_a_backup_for_ever() {
+fn shutdown_does_not_wait_indefinitely_for_a_backup() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let mut server = filled(&data, &["--drain-ms", "200"]);
+    let mut server = start_filled_server(&data, &["--drain-ms", "200"]);
     let target = dir.path().join("copy");
     let mut command = kvstore(&["backup", target.to_str().expect("UTF-8"), "--rate-mb", "1"]);
     command.env("KVSTORE_URL", &server.url);
     let client = std::thread::spawn(move || run(command, b""));
     eventually("the backup is under way", || dir.path().join("copy.partial").join("db").exists());
     server.signal(Signal::TERM);
-    assert_eq!(server.wait().code(), Some(0), "{}", server.said());
+    assert_eq!(server.wait().code(), Some(0), "{}", server.log());
     let output = client.join().expect("the client ends");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("broke off"), "{}", text(&output.stderr));
-    assert_eq!(names(dir.path()), ["data"], "a backup that broke off left something");
-    assert_eq!(checkpoints(&data), 0, "the server left the copy that it read");
+    assert_eq!(file_names(dir.path()), ["data"], "a backup that broke off left something");
+    assert_eq!(checkpoint_count(&data), 0, "the server left the copy that it read");
 }
 
 #[test]
-fn a_copy_that_a_killed_server_left_is_removed_at_the_next_start() {
+fn checkpoint_left_by_killed_server_is_removed_at_startup() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let mut server = filled(&data, &[]);
+    let mut server = start_filled_server(&data, &[]);
     let _backup = slow_backup(&server);
     server.signal(Signal::KILL);
     server.wait();
-    assert_eq!(checkpoints(&data), 1);
+    assert_eq!(checkpoint_count(&data), 1);
     let server = Server::start(&data, &[]);
-    assert_eq!(checkpoints(&data), 0);
+    assert_eq!(checkpoint_count(&data), 0);
     server.stop();
 }
 
 #[test]
-fn a_signal_ends_the_client_and_removes_what_had_come() {
+fn sigint_stops_the_client_and_removes_the_partial_backup() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = filled(&data, &[]);
+    let server = start_filled_server(&data, &[]);
     let mut command =
         kvstore(&["backup", dir.path().join("copy").to_str().expect("UTF-8"), "--rate-mb", "1"]);
     command.env("KVSTORE_URL", &server.url);
@@ -354,52 +356,52 @@ fn a_signal_ends_the_client_and_removes_what_had_come() {
     let pid = Pid::from_raw(i32::try_from(client.id()).expect("a pid")).expect("a pid");
     kill_process(pid, Signal::INT).expect("the process is there");
     assert_eq!(client.wait().expect("it ends").code(), Some(130));
-    assert_eq!(names(dir.path()), ["data"]);
-    eventually("the server has removed its copy", || checkpoints(&data) == 0);
+    assert_eq!(file_names(dir.path()), ["data"]);
+    eventually("the server has removed its copy", || checkpoint_count(&data) == 0);
     server.stop();
 }
 
 /// The archive is plain tar: what another client has stored can be unpacked and restored.
 #[test]
-fn an_archive_that_another_client_fetched_is_restored() {
+fn backup_downloaded_with_curl_can_be_restored() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    let copy: PathBuf = dir.path().join("copy");
-    std::fs::create_dir(&copy).expect("a directory");
+    let backup_dir: PathBuf = dir.path().join("copy");
+    std::fs::create_dir(&backup_dir).expect("a directory");
     let line = format!(
         "set -o pipefail; curl -sf {}/kv-store/v1/backup/ | tar -xf - -C '{}'",
         server.url,
-        copy.display()
+        backup_dir.display()
     );
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", &line]);
     expect_exit(&run(shell, b""), 0);
     server.stop();
-    expect_exit(&run(restore(&copy, &dir.path().join("restored")), b""), 0);
+    expect_exit(&run(restore(&backup_dir, &dir.path().join("restored")), b""), 0);
     let server = Server::start(&dir.path().join("restored"), &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }
 
 #[test]
-fn a_full_disk_is_said_and_what_had_come_is_removed() {
+fn full_disk_is_reported_and_the_partial_backup_is_removed() {
     let dir = TempDir::new().expect("a directory");
-    let server = filled(&dir.path().join("data"), &[]);
+    let server = start_filled_server(&dir.path().join("data"), &[]);
     let disk = dir.path().join("disk");
     std::fs::create_dir(&disk).expect("a directory");
     let binary = env!("CARGO_BIN_EXE_kvstore");
     let line =
         format!("'{binary}' backup {0}/copy; code=$?; ls -A {0}; exit $code", disk.display());
-    let output = run(on_a_small_disk(&disk, &line, &server.url), b"");
+    let output = run(with_small_disk(&disk, &line, &server.url), b"");
     assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
     assert!(text(&output.stderr).contains("No space left on device"), "{}", text(&output.stderr));
     server.stop();
 }
 
 /// A shell that sees a file system of 4 MiB at `disk`. Nobody else sees it, and it goes with the shell.
-pub(crate) fn on_a_small_disk(disk: &Path, line: &str, url: &str) -> std::process::Command {
+pub(crate) fn with_small_disk(disk: &Path, line: &str, url: &str) -> std::process::Command {
     let mut command = std::process::Command::new("unshare");
     if !rustix::process::getuid().is_root() {
         command.arg("--map-root-user");

@@ -9,35 +9,35 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::{
-    backup::create::{filled, names, on_a_small_disk, restore},
+    backup::create::{file_names, restore, start_filled_server, with_small_disk},
     support::running::{Server, expect_exit, run, text},
 };
 
 /// A server's data directory, still being served, and a backup of it.
-fn backed_up() -> (TempDir, Server, PathBuf) {
+fn server_with_backup() -> (TempDir, Server, PathBuf) {
     let dir = TempDir::new().expect("a directory");
-    let server = filled(&dir.path().join("data"), &[]);
-    let copy = dir.path().join("copy");
+    let server = start_filled_server(&dir.path().join("data"), &[]);
+    let backup_dir = dir.path().join("copy");
     expect_exit(
-        &server.client(&["backup", copy.to_str().expect("UTF-8"), "--rate-mb", "0"], b""),
+        &server.client(&["backup", backup_dir.to_str().expect("UTF-8"), "--rate-mb", "0"], b""),
         0,
     );
-    (dir, server, copy)
+    (dir, server, backup_dir)
 }
 
 #[track_caller]
-fn refused(backup: &Path, data: &Path, code: i32) -> String {
+fn restore_error(backup: &Path, data: &Path, code: i32) -> String {
     let output = run(restore(backup, data), b"");
     expect_exit(&output, code);
     text(&output.stderr)
 }
 
 #[test]
-fn a_restored_store_says_what_it_was_made_from_and_is_another() {
-    let (dir, server, copy) = backed_up();
+fn restored_store_has_a_new_identity_and_records_its_origin() {
+    let (dir, server, backup_dir) = server_with_backup();
     let data = dir.path().join("restored");
     fs::create_dir(&data).expect("an empty directory will do");
-    expect_exit(&run(restore(&copy, &data), b""), 0);
+    expect_exit(&run(restore(&backup_dir, &data), b""), 0);
     let identity = |dir: &str| fs::read_to_string(dir).expect("an identity");
     let (old, new) = (
         identity(&format!("{}/data/IDENTITY", dir.path().display())),
@@ -48,7 +48,7 @@ fn a_restored_store_says_what_it_was_made_from_and_is_another() {
     };
     assert_ne!(id(&old), id(&new));
     assert!(new.contains(&format!("restored from {} at revision 12\n", id(&old))), "{new}");
-    assert_eq!(names(&data), ["CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]);
+    assert_eq!(file_names(&data), ["CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]);
     // Both can serve at the same time, and go their own ways.
     let other = Server::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "of the other"], b""), 0);
@@ -71,18 +71,18 @@ fn a_restored_store_says_what_it_was_made_from_and_is_another() {
 }
 
 #[test]
-fn a_directory_that_holds_data_or_is_in_use_is_left_as_it_was() {
-    let (dir, server, copy) = backed_up();
+fn restore_does_not_modify_a_non_empty_or_locked_directory() {
+    let (dir, server, backup_dir) = server_with_backup();
     let data = dir.path().join("data");
-    assert!(refused(&copy, &data, 3).contains("in use"), "the server has it");
+    assert!(restore_error(&backup_dir, &data, 3).contains("in use"), "the server has it");
     server.stop();
-    assert!(refused(&copy, &data, 3).contains("holds data already"));
+    assert!(restore_error(&backup_dir, &data, 3).contains("holds data already"));
     let foreign = dir.path().join("foreign");
     fs::create_dir(&foreign).expect("a directory");
     fs::write(foreign.join("thesis.tex"), "words").expect("a file");
-    assert!(refused(&copy, &foreign, 3).contains("holds data already"));
-    assert_eq!(names(&foreign), ["thesis.tex"]);
-    assert!(refused(&copy, Path::new("/proc/kvstore-data"), 3).contains("--data-dir"));
+    assert!(restore_error(&backup_dir, &foreign, 3).contains("holds data already"));
+    assert_eq!(file_names(&foreign), ["thesis.tex"]);
+    assert!(restore_error(&backup_dir, Path::new("/proc/kvstore-data"), 3).contains("--data-dir"));
     let server = Server::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
     server.stop();
@@ -90,44 +90,44 @@ fn a_directory_that_holds_data_or_is_in_use_is_left_as_it_was() {
 
 /// A package makes an empty store and serves it at once: a restore onto that machine was refused, and had no way but to delete a directory.
 #[test]
-fn a_store_without_a_write_is_replaced_and_no_other() {
-    let (dir, server, copy) = backed_up();
+fn restore_replaces_only_a_store_that_was_never_written() {
+    let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let data = dir.path().join("new");
     let server = Server::start(&data, &[]);
-    assert!(refused(&copy, &data, 3).contains("in use"), "the server has it");
+    assert!(restore_error(&backup_dir, &data, 3).contains("in use"), "the server has it");
     server.stop();
 
     // A restore that fails leaves a directory that can be served, and restored into.
-    let damaged = dir.path().join("damaged");
+    let corrupt = dir.path().join("damaged");
     let copied = std::process::Command::new("cp")
         .arg("-r")
-        .args([&copy, &damaged])
+        .args([&backup_dir, &corrupt])
         .status()
         .expect("cp runs");
     assert!(copied.success());
-    flip(&largest(&damaged), 500_000);
-    refused(&damaged, &data, 4);
-    assert_eq!(names(&data), [""; 0]);
+    flip_bit(&largest_file(&corrupt), 500_000);
+    restore_error(&corrupt, &data, 4);
+    assert_eq!(file_names(&data), [""; 0]);
     Server::start(&data, &[]).stop();
 
     let notes = data.join("notes.txt");
     fs::write(&notes, "mine").expect("a file");
     assert!(
-        refused(&copy, &data, 3).contains("holds data already"),
+        restore_error(&backup_dir, &data, 3).contains("holds data already"),
         "a file of somebody's lies there"
     );
     fs::remove_file(notes).expect("removable");
-    expect_exit(&run(restore(&copy, &data), b""), 0);
+    expect_exit(&run(restore(&backup_dir, &data), b""), 0);
     let server = Server::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
     server.stop();
-    assert!(refused(&copy, &data, 3).contains("holds data already"));
+    assert!(restore_error(&backup_dir, &data, 3).contains("holds data already"));
 }
 
 #[test]
-fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
-    let (dir, server, copy) = backed_up();
+fn restore_does_not_replace_a_store_that_only_appears_unused() {
+    let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let (emptied, torn) = (dir.path().join("emptied"), dir.path().join("torn"));
     let server = Server::start(&emptied, &[]);
@@ -135,7 +135,7 @@ fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
     expect_exit(&server.client(&["delete", "k"], b""), 0);
     server.stop();
     assert!(
-        refused(&copy, &emptied, 3).contains("holds data already"),
+        restore_error(&backup_dir, &emptied, 3).contains("holds data already"),
         "its changes may still be followed"
     );
 
@@ -146,7 +146,7 @@ fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
     let (log, aside) = (torn.join("db-000001/wal"), dir.path().join("aside"));
     fs::rename(&log, &aside).expect("the log is put aside");
     assert!(
-        refused(&copy, &torn, 3).contains("holds data already"),
+        restore_error(&backup_dir, &torn, 3).contains("holds data already"),
         "only the mark tells of the write"
     );
     let _ = fs::remove_dir_all(&log);
@@ -157,48 +157,53 @@ fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
 }
 
 /// Applies a change to a copy of the backup and expects that it is refused, with nothing left of the try.
-fn after(copy: &Path, code: i32, change: impl Fn(&Path)) -> String {
+fn restore_error_after(backup_dir: &Path, code: i32, change: impl Fn(&Path)) -> String {
     let dir = TempDir::new().expect("a directory");
     let changed = dir.path().join("changed");
     let copied = std::process::Command::new("cp")
         .arg("-r")
-        .arg(copy)
+        .arg(backup_dir)
         .arg(&changed)
         .status()
         .expect("cp runs");
     assert!(copied.success());
     change(&changed);
-    let said = refused(&changed, &dir.path().join("data"), code);
-    assert_eq!(names(dir.path()), ["changed"], "something was left after {said}");
-    said
+    let stderr = restore_error(&changed, &dir.path().join("data"), code);
+    assert_eq!(file_names(dir.path()), ["changed"], "something was left after {stderr}");
+    stderr
 }
 
-fn flip(path: &Path, place: usize) {
+fn flip_bit(path: &Path, offset: usize) {
     let mut bytes = fs::read(path).expect("readable");
-    *bytes.get_mut(place).expect("a place in the file") ^= 1;
+    *bytes.get_mut(offset).expect("a place in the file") ^= 1;
     fs::write(path, bytes).expect("writable");
 }
 
-fn largest(backup: &Path) -> PathBuf {
-    let files = names(&backup.join("db")).into_iter().map(|name| backup.join("db").join(name));
+fn largest_file(backup: &Path) -> PathBuf {
+    let files = file_names(&backup.join("db")).into_iter().map(|name| backup.join("db").join(name));
     files.max_by_key(|file| fs::metadata(file).map_or(0, |file| file.len())).expect("a file")
 }
 
 #[test]
-fn a_damaged_backup_is_refused_and_the_file_is_named() {
-    let (_dir, server, copy) = backed_up();
+fn corrupt_backup_is_rejected_and_the_file_is_named() {
+    let (_dir, server, backup_dir) = server_with_backup();
     server.stop();
-    let said = after(&copy, 4, |backup| flip(&largest(backup), 500_000));
-    assert!(said.contains(".blob") && said.contains("checksum"), "{said}");
-    let said = after(&copy, 4, |backup| fs::remove_file(largest(backup)).expect("removable"));
-    assert!(said.contains(".blob is missing"), "{said}");
-    let said = after(&copy, 4, |backup| fs::write(largest(backup), "short").expect("writable"));
-    assert!(said.contains("has 5 bytes"), "{said}");
-    let said = after(&copy, 4, |backup| {
+    let stderr =
+        restore_error_after(&backup_dir, 4, |backup| flip_bit(&largest_file(backup), 500_000));
+    assert!(stderr.contains(".blob") && stderr.contains("checksum"), "{stderr}");
+    let stderr = restore_error_after(&backup_dir, 4, |backup| {
+        fs::remove_file(largest_file(backup)).expect("removable")
+    });
+    assert!(stderr.contains(".blob is missing"), "{stderr}");
+    let stderr = restore_error_after(&backup_dir, 4, |backup| {
+        fs::write(largest_file(backup), "short").expect("writable")
+    });
+    assert!(stderr.contains("has 5 bytes"), "{stderr}");
+    let stderr = restore_error_after(&backup_dir, 4, |backup| {
         fs::remove_file(backup.join("kvstore-backup.b3")).expect("removable")
     });
-    assert!(said.contains("cut short"), "{said}");
-    let said = after(&copy, 4, |backup| {
+    assert!(stderr.contains("cut short"), "{stderr}");
+    let stderr = restore_error_after(&backup_dir, 4, |backup| {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
         fs::write(
             backup.join("kvstore-backup.json"),
@@ -206,70 +211,74 @@ fn a_damaged_backup_is_refused_and_the_file_is_named() {
         )
         .expect("writable");
     });
-    assert!(said.contains("kvstore-backup.json") && said.contains("checksum"), "{said}");
+    assert!(stderr.contains("kvstore-backup.json") && stderr.contains("checksum"), "{stderr}");
 }
 
 /// It was said that a file is missing, which led to no idea of what had happened.
 #[test]
-fn files_of_another_store_are_said_to_be_that() {
-    let (dir, server, copy) = backed_up();
+fn files_from_another_store_are_identified_in_the_error() {
+    let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let other = Server::start(&dir.path().join("other"), &[]);
-    let other_copy = dir.path().join("other-copy");
+    let other_backup_dir = dir.path().join("other-copy");
     expect_exit(&other.client(&["put", "of the other", "v"], b""), 0);
-    expect_exit(&other.client(&["backup", other_copy.to_str().expect("UTF-8")], b""), 0);
+    expect_exit(&other.client(&["backup", other_backup_dir.to_str().expect("UTF-8")], b""), 0);
     other.stop();
-    for (own, foreign) in [(&copy, &other_copy), (&other_copy, &copy)] {
-        let with = |name: &str| {
-            after(own, 4, |backup| {
-                let (place, from) = (backup.join(name), foreign.join(name));
+    for (own, foreign) in [(&backup_dir, &other_backup_dir), (&other_backup_dir, &backup_dir)] {
+        let error_with_foreign = |name: &str| {
+            restore_error_after(own, 4, |backup| {
+                let (path, from) = (backup.join(name), foreign.join(name));
                 let moved = std::process::Command::new("bash")
                     .args(["-c", "rm -r \"$1\" && cp -r \"$2\" \"$1\"", "-"])
-                    .args([&place, &from])
+                    .args([&path, &from])
                     .status();
                 assert!(moved.expect("bash runs").success());
             })
         };
-        let said = with("db");
+        let stderr = error_with_foreign("db");
         assert!(
-            said.contains(
+            stderr.contains(
                 "is perhaps of another backup, or of another store; this one is of the store "
             ),
-            "{said}"
+            "{stderr}"
         );
-        let said = with("kvstore-backup.json");
+        let stderr = error_with_foreign("kvstore-backup.json");
         assert!(
-            said.contains("checksum") && said.contains("it was changed, or is another backup's"),
-            "{said}"
+            stderr.contains("checksum")
+                && stderr.contains("it was changed, or is another backup's"),
+            "{stderr}"
         );
     }
 }
 
 /// The files of a server and of a backup are theirs: what lies among them is taken for damage, or removed.
 #[test]
-fn nothing_is_backed_up_or_restored_into_a_data_directory_or_a_backup() {
-    let (dir, server, copy) = backed_up();
+fn destination_inside_a_data_directory_or_backup_is_rejected() {
+    let (dir, server, backup_dir) = server_with_backup();
     let data = dir.path().join("data");
-    for (place, what) in [
+    for (path, expected) in [
         (data.join("copy"), "lies in the data directory"),
-        (copy.join("deep/copy"), "lies in the backup"),
+        (backup_dir.join("deep/copy"), "lies in the backup"),
     ] {
-        let before = (names(&data), names(&copy));
-        let output = server.client(&["backup", place.to_str().expect("UTF-8")], b"");
+        let before = (file_names(&data), file_names(&backup_dir));
+        let output = server.client(&["backup", path.to_str().expect("UTF-8")], b"");
         expect_exit(&output, 3);
-        let said = text(&output.stderr);
-        assert!(said.contains(what) && said.contains("name a directory elsewhere"), "{said}");
-        assert!(refused(&copy, &place, 3).contains(what));
-        assert_eq!((names(&data), names(&copy)), before, "something was made");
+        let stderr = text(&output.stderr);
+        assert!(
+            stderr.contains(expected) && stderr.contains("name a directory elsewhere"),
+            "{stderr}"
+        );
+        assert!(restore_error(&backup_dir, &path, 3).contains(expected));
+        assert_eq!((file_names(&data), file_names(&backup_dir)), before, "something was made");
     }
     server.stop();
 }
 
 #[test]
-fn what_is_no_backup_or_a_newer_one_is_refused() {
-    let (dir, server, copy) = backed_up();
+fn non_backup_or_newer_backup_format_is_rejected() {
+    let (dir, server, backup_dir) = server_with_backup();
     server.stop();
-    let said = after(&copy, 3, |backup| {
+    let stderr = restore_error_after(&backup_dir, 3, |backup| {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
         fs::write(
             backup.join("kvstore-backup.json"),
@@ -277,62 +286,64 @@ fn what_is_no_backup_or_a_newer_one_is_refused() {
         )
         .expect("writable");
     });
-    assert!(said.contains("newer kvstore"), "{said}");
-    let said = after(&copy, 3, |backup| {
+    assert!(stderr.contains("newer kvstore"), "{stderr}");
+    let stderr = restore_error_after(&backup_dir, 3, |backup| {
         fs::write(backup.join("kvstore-backup.json"), "{\"kind\": \"mail\"}").expect("writable")
     });
-    assert!(said.contains("not a kvstore backup"), "{said}");
+    assert!(stderr.contains("not a kvstore backup"), "{stderr}");
     let target = dir.path().join("target");
-    for other in
-        [dir.path().join("data"), dir.path().join("nowhere"), copy.join("kvstore-backup.json")]
-    {
-        let said = refused(&other, &target, 3);
-        assert!(said.contains("not a kvstore backup"), "{}: {said}", other.display());
+    for other in [
+        dir.path().join("data"),
+        dir.path().join("nowhere"),
+        backup_dir.join("kvstore-backup.json"),
+    ] {
+        let stderr = restore_error(&other, &target, 3);
+        assert!(stderr.contains("not a kvstore backup"), "{}: {stderr}", other.display());
     }
 }
 
 #[test]
-fn a_full_disk_is_said_and_the_restore_can_be_run_again() {
-    let (dir, server, copy) = backed_up();
+fn full_disk_is_reported_and_the_partial_restore_is_removed() {
+    let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let disk = dir.path().join("disk");
     fs::create_dir(&disk).expect("a directory");
     let binary = env!("CARGO_BIN_EXE_kvstore");
     let line = format!(
         "'{binary}' restore {} --data-dir {1}/data; code=$?; ls -A {1}; exit $code",
-        copy.display(),
+        backup_dir.display(),
         disk.display()
     );
-    let output = run(on_a_small_disk(&disk, &line, ""), b"");
+    let output = run(with_small_disk(&disk, &line, ""), b"");
     assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
     assert!(text(&output.stderr).contains("No space left on device"), "{}", text(&output.stderr));
     // A mount point is there before the restore: it stays.
     let line = format!(
         "'{binary}' restore {} --data-dir {1}; code=$?; ls -A {1}; exit $code",
-        copy.display(),
+        backup_dir.display(),
         disk.display()
     );
-    let output = run(on_a_small_disk(&disk, &line, ""), b"");
+    let output = run(with_small_disk(&disk, &line, ""), b"");
     assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
 }
 
 /// What a restore leaves that was killed: no server takes it for data, and the next restore begins anew.
 #[test]
-fn a_restore_that_was_cut_short_is_no_data_directory_and_is_taken_over() {
-    let (dir, server, copy) = backed_up();
+fn interrupted_restore_is_not_served_and_can_be_run_again() {
+    let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let data = dir.path().join("restored");
     fs::create_dir_all(data.join("db-000001")).expect("directories");
     fs::write(data.join("RESTORING"), "").expect("a file");
     fs::write(data.join("LOCK"), "").expect("a file");
-    fs::copy(largest(&copy), data.join("db-000001/000099.sst")).expect("a file");
+    fs::copy(largest_file(&backup_dir), data.join("db-000001/000099.sst")).expect("a file");
     let mut serve =
         crate::support::running::kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
     serve.arg(&data);
     let output = run(serve, b"");
     expect_exit(&output, 3);
     assert!(text(&output.stderr).contains("run it again"), "{}", text(&output.stderr));
-    expect_exit(&run(restore(&copy, &data), b""), 0);
+    expect_exit(&run(restore(&backup_dir, &data), b""), 0);
     assert!(!data.join("db-000001/000099.sst").exists());
     let server = Server::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);

@@ -16,25 +16,25 @@ fn client(server: &Server, token: &str, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn tokens_are_made_used_and_revoked() {
+fn tokens_can_be_created_used_and_revoked() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server =
         Server::start_with(&data, &["--log", "info,requests=debug"], &[("KVSTORE_TOKEN", "first")]);
 
-    let made = client(
+    let created = client(
         &server,
         "first",
         &["token", "create", "web", "--rights", "read,write", "--prefix", "web:"],
     );
-    let token = expect_exit(&made, 0).trim().to_owned();
+    let token = expect_exit(&created, 0).trim().to_owned();
     expect_exit(&client(&server, &token, &["put", "web:a", "1"]), 0);
     assert_eq!(expect_exit(&client(&server, &token, &["get", "web:a"]), 0), "1");
-    let refused = client(&server, &token, &["put", "other", "1"]);
+    let rejected = client(&server, &token, &["put", "other", "1"]);
     assert!(
-        !refused.status.success() && text(&refused.stderr).contains("HTTP 403"),
+        !rejected.status.success() && text(&rejected.stderr).contains("HTTP 403"),
         "{}",
-        text(&refused.stderr)
+        text(&rejected.stderr)
     );
 
     let listed = expect_exit(&client(&server, "first", &["token", "list"]), 0);
@@ -45,11 +45,11 @@ fn tokens_are_made_used_and_revoked() {
         "a revoked token is good"
     );
 
-    let said = server.stop();
-    assert!(!said.contains(&token), "the log holds a token: {said}");
+    let log = server.stop();
+    assert!(!log.contains(&token), "the log holds a token: {log}");
     let events: Vec<Value> =
-        said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    let logged = |holds: &dyn Fn(&Value) -> bool| events.iter().any(holds);
+        log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let logged = |predicate: &dyn Fn(&Value) -> bool| events.iter().any(predicate);
     assert!(
         logged(&|event| {
             event["target"] == "requests"
@@ -59,13 +59,13 @@ fn tokens_are_made_used_and_revoked() {
                 && event["status"] == 201
                 && event["peer"].as_str().is_some_and(|peer| peer.starts_with("127.0.0.1:"))
         }),
-        "the put is not in {said}"
+        "the put is not in {log}"
     );
-    assert!(logged(&|event| event["by"] == "-"), "nobody made the token by {said}");
+    assert!(logged(&|event| event["by"] == "-"), "nobody made the token by {log}");
 }
 
 #[test]
-fn a_token_reads_here_and_writes_there() {
+fn token_can_have_different_permissions_per_prefix() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "first")]);
     let create = |arguments: &str| {
@@ -75,8 +75,8 @@ fn a_token_reads_here_and_writes_there() {
             &["token", "create", "ada"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>(),
         )
     };
-    for wrong in ["--grant read=", "--grant read:team/", "--grant read --prefix team/"] {
-        expect_exit(&create(wrong), 2);
+    for invalid in ["--grant read=", "--grant read:team/", "--grant read --prefix team/"] {
+        expect_exit(&create(invalid), 2);
     }
     let token = expect_exit(
         &create("--rights read --prefix team/ --grant write=team/a=1, --grant metrics"),
@@ -87,9 +87,9 @@ fn a_token_reads_here_and_writes_there() {
     expect_exit(&client(&server, &token, &["put", "team/a=1,x", "1"]), 0);
     assert_eq!(expect_exit(&client(&server, &token, &["get", "team/a=1,x"]), 0), "1");
     expect_exit(&client(&server, &token, &["put", "team/b", "1"]), 2);
-    for (token, verb) in [("first", "list"), (&*token, "show")] {
+    for (token, subcommand) in [("first", "list"), (&*token, "show")] {
         assert_eq!(
-            expect_exit(&client(&server, token, &["token", verb]), 0),
+            expect_exit(&client(&server, token, &["token", subcommand]), 0),
             "ada\tread\tteam/\t-\t-\twrite\tteam/a=1,\tmetrics\t\n"
         );
     }
@@ -97,7 +97,7 @@ fn a_token_reads_here_and_writes_there() {
 }
 
 #[test]
-fn the_first_token_is_read_again_from_its_file() {
+fn root_token_file_is_reloaded_on_sighup() {
     let dir = TempDir::new().expect("a directory");
     let (data, file) = (dir.path().join("data"), dir.path().join("token"));
     std::fs::write(&file, "old\n").expect("a file");
@@ -113,7 +113,7 @@ fn the_first_token_is_read_again_from_its_file() {
 }
 
 #[test]
-fn a_store_with_tokens_is_not_served_without_the_first() {
+fn store_with_tokens_requires_a_root_token_at_startup() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", "first")]);

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-const SHORT: &[&str] = &["bench", "--operations", "2000", "--records", "500", "-o", "json"];
+const SHORT_RUN: &[&str] = &["bench", "--operations", "2000", "--records", "500", "-o", "json"];
 
 fn server() -> (Server, TempDir) {
     let dir = TempDir::new().expect("a directory");
@@ -16,8 +16,8 @@ fn server() -> (Server, TempDir) {
 }
 
 fn bench(server: &Server, arguments: &[&str]) -> Value {
-    let said = expect_exit(&server.client(&[SHORT, arguments].concat(), b""), 0);
-    serde_json::from_str(&said).map_err(|error| format!("{said}: {error}")).expect("JSON")
+    let output = expect_exit(&server.client(&[SHORT_RUN, arguments].concat(), b""), 0);
+    serde_json::from_str(&output).map_err(|error| format!("{output}: {error}")).expect("JSON")
 }
 
 /// The keys of the store, one a line.
@@ -26,7 +26,7 @@ fn keys(server: &Server) -> String {
 }
 
 #[test]
-fn every_workload_does_what_it_says_and_leaves_nothing() {
+fn every_workload_runs_its_operations_and_cleans_up() {
     let (server, _dir) = server();
     expect_exit(&server.client(&["put", "mine", "v"], b""), 0);
     for (workload, kinds) in [
@@ -53,24 +53,28 @@ fn every_workload_does_what_it_says_and_leaves_nothing() {
         let count = |kind: &Value| kind["count"].as_u64().expect("a count");
         assert_eq!(found.values().map(count).sum::<u64>(), 2000, "{report}");
         for kind in found.values() {
-            let at = |name: &str| kind["latency_us"][name].as_u64().expect("a latency");
-            assert!(0 < at("p50") && at("p50") <= at("p99") && at("p99") <= at("max"), "{report}");
+            let latency = |name: &str| kind["latency_us"][name].as_u64().expect("a latency");
+            assert!(
+                0 < latency("p50")
+                    && latency("p50") <= latency("p99")
+                    && latency("p99") <= latency("max"),
+                "{report}"
+            );
             let buckets = kind["buckets"].as_array().expect("buckets");
             assert_eq!(buckets.iter().map(count).sum::<u64>(), count(kind), "{report}");
-            let ends = |bucket: &Value| {
+            let bounds = |bucket: &Value| {
                 (
                     bucket["from_us"].as_u64().expect("a time"),
                     bucket["to_us"].as_u64().expect("a time"),
                 )
             };
             assert!(
-                buckets.windows(2).all(|pair| ends(&pair[0]).1 == ends(&pair[1]).0),
+                buckets.windows(2).all(|pair| bounds(&pair[0]).1 == bounds(&pair[1]).0),
                 "{report}"
             );
             assert!(
-                buckets
-                    .iter()
-                    .any(|bucket| ends(bucket).0 <= at("p50") && at("p50") < ends(bucket).1),
+                buckets.iter().any(|bucket| bounds(bucket).0 <= latency("p50")
+                    && latency("p50") < bounds(bucket).1),
                 "{report}"
             );
         }
@@ -89,16 +93,16 @@ fn every_workload_does_what_it_says_and_leaves_nothing() {
 }
 
 #[test]
-fn writers_of_one_record_begin_again_and_are_counted() {
+fn read_modify_write_conflicts_are_retried_and_counted() {
     let (server, _dir) = server();
-    let said = expect_exit(
+    let output = expect_exit(
         &server.client(
             &["bench", "--operations", "500", "--records", "1", "--workload", "f", "-o", "json"],
             b"",
         ),
         0,
     );
-    let report: Value = serde_json::from_str(&said).expect("JSON");
+    let report: Value = serde_json::from_str(&output).expect("JSON");
     let kind = &report["kinds"]["read-modify-write"];
     assert!(
         kind["retries"].as_u64().expect("a count") > 0,
@@ -108,7 +112,7 @@ fn writers_of_one_record_begin_again_and_are_counted() {
 }
 
 #[test]
-fn an_open_loop_keeps_its_rate() {
+fn open_loop_maintains_its_rate() {
     let (server, _dir) = server();
     let report = bench(&server, &["--workload", "c", "--rate", "4000", "--distribution", "latest"]);
     assert_eq!(
@@ -124,37 +128,41 @@ fn an_open_loop_keeps_its_rate() {
 }
 
 #[test]
-fn keys_of_others_are_neither_measured_nor_deleted() {
+fn existing_keys_are_neither_used_nor_deleted() {
     let (server, _dir) = server();
     expect_exit(&server.client(&["put", "bench/theirs", "v"], b""), 0);
-    let refused = server.client(SHORT, b"");
-    expect_exit(&refused, 2);
-    let said = text(&refused.stderr);
-    assert!(said.contains("bench/theirs") && said.contains("--prefix"), "{said}");
+    let rejected = server.client(SHORT_RUN, b"");
+    expect_exit(&rejected, 2);
+    let stderr = text(&rejected.stderr);
+    assert!(stderr.contains("bench/theirs") && stderr.contains("--prefix"), "{stderr}");
     bench(&server, &["--prefix", "other/"]);
     assert_eq!(keys(&server), "bench/theirs\n");
-    for (arguments, why) in [
+    for (arguments, expected) in [
         (&["--prefix", ""][..], "is empty"),
         (&["--no-load", "--prefix", "none/"], "leave out --no-load"),
         (&["--replace"], "bench/theirs"),
         (&["--connections", "0"], "1..=10000"),
         (&["--seconds", "1"], "--operations"),
     ] {
-        let refused = server.client(&[SHORT, arguments].concat(), b"");
-        expect_exit(&refused, 2);
-        assert!(text(&refused.stderr).contains(why), "{arguments:?}: {}", text(&refused.stderr));
+        let rejected = server.client(&[SHORT_RUN, arguments].concat(), b"");
+        expect_exit(&rejected, 2);
+        assert!(
+            text(&rejected.stderr).contains(expected),
+            "{arguments:?}: {}",
+            text(&rejected.stderr)
+        );
     }
     server.stop();
 }
 
 #[test]
-fn kept_records_are_used_again_and_replaced_only_when_asked() {
+fn kept_records_are_reused_or_replaced_only_on_request() {
     let (server, _dir) = server();
     bench(&server, &["--keep"]);
     assert_eq!(keys(&server).lines().filter(|key| key.starts_with("bench/user")).count(), 500);
-    let refused = server.client(SHORT, b"");
-    expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("--no-load"), "{}", text(&refused.stderr));
+    let rejected = server.client(SHORT_RUN, b"");
+    expect_exit(&rejected, 2);
+    assert!(text(&rejected.stderr).contains("--no-load"), "{}", text(&rejected.stderr));
     let report = bench(&server, &["--no-load", "--workload", "c", "--distribution", "uniform"]);
     assert!(report.get("load").is_none() && report["errors"] == 0, "{report}");
     assert_eq!(keys(&server).lines().count(), 500, "--no-load deletes nothing");
@@ -164,7 +172,7 @@ fn kept_records_are_used_again_and_replaced_only_when_asked() {
 }
 
 #[test]
-fn ctrl_c_ends_the_run_with_a_report_and_deletes_the_records() {
+fn ctrl_c_prints_a_report_and_deletes_the_records() {
     let (server, _dir) = server();
     let mut command = kvstore(&[
         "bench",
@@ -186,8 +194,8 @@ fn ctrl_c_ends_the_run_with_a_report_and_deletes_the_records() {
         Signal::INT,
     )
     .expect("it is there");
-    let said = expect_exit(&child.wait_with_output().expect("an end"), 130);
-    let report: Value = serde_json::from_str(&said).expect("JSON");
+    let output = expect_exit(&child.wait_with_output().expect("an end"), 130);
+    let report: Value = serde_json::from_str(&output).expect("JSON");
     assert!(
         report["interrupted"] == true && report["operations"].as_u64().expect("a count") > 0,
         "{report}"
@@ -197,9 +205,9 @@ fn ctrl_c_ends_the_run_with_a_report_and_deletes_the_records() {
 }
 
 #[test]
-fn a_person_gets_a_table_and_is_told_what_a_closed_loop_hides() {
+fn text_report_has_a_table_and_a_closed_loop_caveat() {
     let (server, _dir) = server();
-    let said =
+    let output =
         expect_exit(&server.client(&["bench", "--operations", "200", "--records", "50"], b""), 0);
     // A pipe gets the histograms too, one for each operation.
     for part in [
@@ -211,21 +219,24 @@ fn a_person_gets_a_table_and_is_told_what_a_closed_loop_hides() {
         "latency of update:\n",
         "█",
     ] {
-        assert!(said.contains(part), "{part:?} is not in {said}");
+        assert!(output.contains(part), "{part:?} is not in {output}");
     }
-    let said = expect_exit(
+    let output = expect_exit(
         &server
             .client(&["bench", "--operations", "200", "--records", "50", "--rate", "10000"], b""),
         0,
     );
-    assert!(said.contains("open loop") && !said.contains("hides"), "{said}");
+    assert!(output.contains("open loop") && !output.contains("hides"), "{output}");
     server.stop();
 }
 
 #[test]
-fn a_server_that_is_not_there_is_said_so_with_what_to_do() {
+fn unreachable_server_error_includes_a_hint() {
     let output = run(kvstore(&["bench", "--url", "http://127.0.0.1:1"]), b"");
     expect_exit(&output, 7);
-    let said = text(&output.stderr);
-    assert!(said.contains("can't reach the server") && said.contains("kvstore serve"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.contains("can't reach the server") && stderr.contains("kvstore serve"),
+        "{stderr}"
+    );
 }

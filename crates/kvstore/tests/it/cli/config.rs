@@ -11,14 +11,15 @@ fn config(arguments: &[&str], environment: &[(&str, &str)]) -> std::process::Out
     run(command, b"")
 }
 
-fn line<'a>(said: &'a str, name: &str) -> &'a str {
-    said.lines()
+fn line<'a>(listing: &'a str, name: &str) -> &'a str {
+    listing
+        .lines()
         .find_map(|line| line.strip_prefix(&format!("{name}\t")))
         .expect("a line for the setting")
 }
 
 #[test]
-fn each_value_is_shown_with_the_source_that_won() {
+fn each_value_is_shown_with_its_effective_source() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().join("kvstore.toml");
     std::fs::write(
@@ -29,21 +30,21 @@ fn each_value_is_shown_with_the_source_that_won() {
     let file = path.to_str().expect("UTF-8");
     let environment =
         [("KVSTORE_MEMORY_MB", "200"), ("KVSTORE_LISTEN", "127.0.0.1:2"), ("KVSTORE_CONFIG", file)];
-    let said = expect_exit(&config(&["--memory-mb", "300"], &environment), 0);
-    assert_eq!(line(&said, "memory_mb"), "300\tflag --memory-mb");
-    assert_eq!(line(&said, "listen"), "127.0.0.1:2\tenvironment KVSTORE_LISTEN");
-    assert_eq!(line(&said, "max_connections"), format!("7\tfile {file}"));
-    assert_eq!(line(&said, "allowed_hosts"), format!("a,b\tfile {file}"));
-    assert_eq!(line(&said, "insecure_no_auth"), format!("true\tfile {file}"));
-    assert_eq!(line(&said, "config"), format!("{file}\tenvironment KVSTORE_CONFIG"));
-    assert_eq!(line(&said, "drain_ms"), "10000\tdefault");
-    assert_eq!(line(&said, "node_url"), "-\tdefault");
+    let listing = expect_exit(&config(&["--memory-mb", "300"], &environment), 0);
+    assert_eq!(line(&listing, "memory_mb"), "300\tflag --memory-mb");
+    assert_eq!(line(&listing, "listen"), "127.0.0.1:2\tenvironment KVSTORE_LISTEN");
+    assert_eq!(line(&listing, "max_connections"), format!("7\tfile {file}"));
+    assert_eq!(line(&listing, "allowed_hosts"), format!("a,b\tfile {file}"));
+    assert_eq!(line(&listing, "insecure_no_auth"), format!("true\tfile {file}"));
+    assert_eq!(line(&listing, "config"), format!("{file}\tenvironment KVSTORE_CONFIG"));
+    assert_eq!(line(&listing, "drain_ms"), "10000\tdefault");
+    assert_eq!(line(&listing, "node_url"), "-\tdefault");
 }
 
 #[test]
 fn every_setting_of_serve_is_shown_once() {
-    let said = expect_exit(&config(&[], &[]), 0);
-    let mut shown: Vec<_> = said
+    let listing = expect_exit(&config(&[], &[]), 0);
+    let mut shown: Vec<_> = listing
         .lines()
         .map(|line| line.split('\t').next().expect("a name").replace('_', "-"))
         .collect();
@@ -62,14 +63,14 @@ fn every_setting_of_serve_is_shown_once() {
 }
 
 #[test]
-fn a_secret_is_not_shown_in_any_form() {
-    for form in ["plain", "json", "table"] {
-        let output = config(&["-o", form], &[("KVSTORE_TOKEN", "secret-token")]);
-        let said = expect_exit(&output, 0);
-        assert!(said.contains("(hidden)") && said.contains("KVSTORE_TOKEN"), "{said}");
+fn secrets_are_hidden_in_every_output_format() {
+    for format in ["plain", "json", "table"] {
+        let output = config(&["-o", format], &[("KVSTORE_TOKEN", "secret-token")]);
+        let listing = expect_exit(&output, 0);
+        assert!(listing.contains("(hidden)") && listing.contains("KVSTORE_TOKEN"), "{listing}");
         assert!(
-            !said.contains("secret-token") && !text(&output.stderr).contains("secret-token"),
-            "{said}"
+            !listing.contains("secret-token") && !text(&output.stderr).contains("secret-token"),
+            "{listing}"
         );
     }
     assert_eq!(
@@ -80,25 +81,25 @@ fn a_secret_is_not_shown_in_any_form() {
 }
 
 #[test]
-fn json_names_the_kind_of_source_and_the_source() {
-    let said = expect_exit(&config(&["-o", "json"], &[("KVSTORE_LOG", "debug")]), 0);
-    let document: Value = serde_json::from_str(&said).expect("JSON");
+fn json_output_includes_source_kind_and_source_name() {
+    let listing = expect_exit(&config(&["-o", "json"], &[("KVSTORE_LOG", "debug")]), 0);
+    let document: Value = serde_json::from_str(&listing).expect("JSON");
     let settings = document["settings"].as_array().expect("a list");
-    let of = |name: &str| {
+    let find_setting = |name: &str| {
         settings.iter().find(|setting| setting["name"] == name).expect("a setting").clone()
     };
     assert_eq!(
-        of("log"),
+        find_setting("log"),
         serde_json::json!({"name": "log", "value": "debug", "origin": "environment", "origin_name": "KVSTORE_LOG"})
     );
     assert_eq!(
-        of("token"),
+        find_setting("token"),
         serde_json::json!({"name": "token", "value": null, "origin": "default", "origin_name": null})
     );
 }
 
 #[test]
-fn what_serve_refuses_or_passes_over_is_said() {
+fn settings_that_serve_rejects_or_ignores_are_reported() {
     let output = config(&[], &[("KVSTORE_MEMRY_MB", "100")]);
     expect_exit(&output, 0);
     assert!(
@@ -124,7 +125,7 @@ fn what_serve_refuses_or_passes_over_is_said() {
 
 /// The help was that of `list`, which `import` takes.
 #[test]
-fn the_help_tells_the_forms_of_settings() {
+fn help_describes_the_output_formats_for_settings() {
     let help = expect_exit(&run(kvstore(&["config", "--help"]), b""), 0);
     assert!(
         help.contains("One JSON document")

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    backup::create::{names, on_a_small_disk},
+    backup::create::{file_names, with_small_disk},
     support::running::{Server, expect_exit, kvstore, run, text},
 };
 
@@ -17,7 +17,7 @@ fn doctor(data: &Path, arguments: &[&str]) -> Output {
 }
 
 /// A port that was free a moment ago.
-fn free_port() -> String {
+fn free_address() -> String {
     std::net::TcpListener::bind("127.0.0.1:0")
         .expect("a free port")
         .local_addr()
@@ -26,7 +26,7 @@ fn free_port() -> String {
 }
 
 /// The level, the detail and the advice of one check.
-fn of(output: &Output, code: i32, check: &str) -> (String, String, String) {
+fn check_result(output: &Output, code: i32, check: &str) -> (String, String, String) {
     let document: Value = serde_json::from_str(&expect_exit(output, code)).expect("JSON");
     let field = |found: &Value, name: &str| {
         found.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
@@ -39,10 +39,10 @@ fn of(output: &Output, code: i32, check: &str) -> (String, String, String) {
 }
 
 #[test]
-fn a_machine_that_is_well_has_no_problem_and_nothing_is_left_on_it() {
+fn healthy_machine_has_no_problems_and_no_files_are_left() {
     let dir = TempDir::new().expect("a directory");
-    let output = doctor(&dir.path().join("data"), &["--listen", &free_port()]);
-    let said = expect_exit(&output, 0);
+    let output = doctor(&dir.path().join("data"), &["--listen", &free_address()]);
+    let report = expect_exit(&output, 0);
     for check in [
         "settings",
         "port",
@@ -55,15 +55,15 @@ fn a_machine_that_is_well_has_no_problem_and_nothing_is_left_on_it() {
         "memory",
         "clock",
     ] {
-        let line = said.lines().find(|line| line.split_whitespace().nth(1) == Some(check));
-        assert!(line.is_some_and(|line| !line.starts_with("PROBLEM")), "{check} in {said}");
+        let line = report.lines().find(|line| line.split_whitespace().nth(1) == Some(check));
+        assert!(line.is_some_and(|line| !line.starts_with("PROBLEM")), "{check} in {report}");
     }
-    assert!(said.contains("a sync takes ") && said.contains("0 problems"), "{said}");
-    assert_eq!(names(dir.path()), Vec::<String>::new(), "something was left");
+    assert!(report.contains("a sync takes ") && report.contains("0 problems"), "{report}");
+    assert_eq!(file_names(dir.path()), Vec::<String>::new(), "something was left");
 }
 
 #[test]
-fn a_server_that_runs_is_found_and_is_no_problem() {
+fn running_server_is_detected_and_is_not_a_problem() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server =
@@ -71,12 +71,12 @@ fn a_server_that_runs_is_found_and_is_no_problem() {
     let address = server.url.trim_start_matches("http://");
     let output = doctor(&data, &["--listen", address, "-o", "json"]);
     let pid = server.pid().as_raw_nonzero().to_string();
-    let (level, detail, _) = of(&output, 0, "port");
+    let (level, detail, _) = check_result(&output, 0, "port");
     assert!(
         level == "ok" && detail.contains("a kvstore that is well") && detail.contains(&pid),
         "{detail}"
     );
-    let (level, detail, _) = of(&output, 0, "data");
+    let (level, detail, _) = check_result(&output, 0, "data");
     assert!(
         level == "ok" && detail.contains("in use by process") && detail.contains(&pid),
         "{detail}"
@@ -84,37 +84,40 @@ fn a_server_that_runs_is_found_and_is_no_problem() {
 
     // At another address the same directory could not be served.
     let (level, detail, advice) =
-        of(&doctor(&data, &["--listen", &free_port(), "-o", "json"]), 1, "data");
+        check_result(&doctor(&data, &["--listen", &free_address(), "-o", "json"]), 1, "data");
     assert!(
         level == "problem" && detail.contains(&pid) && advice.contains("stop it"),
         "{detail}: {advice}"
     );
     server.stop();
     let (level, detail, _) =
-        of(&doctor(&data, &["--listen", &free_port(), "-o", "json"]), 0, "data");
+        check_result(&doctor(&data, &["--listen", &free_address(), "-o", "json"]), 0, "data");
     assert!(level == "ok" && detail.contains("holds the store"), "{detail}");
 }
 
 #[test]
-fn a_port_of_another_program_is_a_problem() {
+fn port_used_by_another_program_is_a_problem() {
     let dir = TempDir::new().expect("a directory");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
-    let answering = std::thread::spawn(move || {
+    let responder = std::thread::spawn(move || {
         // Something else than kvstore answers there.
         let (mut stream, _) = listener.accept().expect("a connection");
         std::io::Write::write_all(&mut stream, b"220 mail.example ESMTP\r\n").expect("sent");
     });
-    let (level, detail, advice) =
-        of(&doctor(&dir.path().join("data"), &["--listen", &address, "-o", "json"]), 1, "port");
+    let (level, detail, advice) = check_result(
+        &doctor(&dir.path().join("data"), &["--listen", &address, "-o", "json"]),
+        1,
+        "port",
+    );
     assert!(
         level == "problem"
             && detail.contains(&std::process::id().to_string())
             && advice.contains("--listen"),
         "{detail}: {advice}"
     );
-    answering.join().expect("it was asked");
-    let (level, detail, _) = of(
+    responder.join().expect("it was asked");
+    let (level, detail, _) = check_result(
         &doctor(
             &dir.path().join("data"),
             &["--listen", "192.0.2.1:8000", "--token", "0123456789abcdef", "-o", "json"],
@@ -126,57 +129,62 @@ fn a_port_of_another_program_is_a_problem() {
 }
 
 #[test]
-fn a_directory_that_can_not_be_used_is_a_problem_with_advice() {
+fn unusable_data_directory_is_reported_with_advice() {
     let dir = TempDir::new().expect("a directory");
-    let port = free_port();
-    let look = |data: &Path| of(&doctor(data, &["--listen", &port, "-o", "json"]), 1, "data");
+    let address = free_address();
+    let check_data_dir =
+        |data: &Path| check_result(&doctor(data, &["--listen", &address, "-o", "json"]), 1, "data");
     let foreign = dir.path().join("foreign");
     fs::create_dir(&foreign).expect("a directory");
     fs::write(foreign.join("thesis.tex"), "words").expect("a file");
-    let (_, detail, advice) = look(&foreign);
+    let (_, detail, advice) = check_data_dir(&foreign);
     assert!(
         detail.contains("not a kvstore data directory") && advice.contains("directory of its own"),
         "{detail}: {advice}"
     );
     fs::write(foreign.join("IDENTITY"), "kvstore format 9\nid 00\n").expect("a file");
-    let (_, detail, _) = look(&foreign);
+    let (_, detail, _) = check_data_dir(&foreign);
     assert!(detail.contains("format 9"), "{detail}");
-    let (_, detail, _) = look(&foreign.join("thesis.tex"));
+    let (_, detail, _) = check_data_dir(&foreign.join("thesis.tex"));
     assert!(detail.contains("not a directory"), "{detail}");
-    let (_, detail, _) = look(Path::new("/dev/null/data"));
+    let (_, detail, _) = check_data_dir(Path::new("/dev/null/data"));
     assert!(detail.contains("can't be made in /dev/null"), "{detail}");
     let empty = dir.path().join("empty");
     fs::create_dir(&empty).expect("a directory");
-    let (level, detail, _) = of(&doctor(&empty, &["--listen", &port, "-o", "json"]), 0, "data");
+    let (level, detail, _) =
+        check_result(&doctor(&empty, &["--listen", &address, "-o", "json"]), 0, "data");
     assert!(level == "ok" && detail.contains("is empty"), "{detail}");
-    assert_eq!(names(&empty), Vec::<String>::new(), "something was left");
+    assert_eq!(file_names(&empty), Vec::<String>::new(), "something was left");
 }
 
 #[test]
-fn memory_files_and_the_token_are_held_against_the_settings() {
+fn memory_file_limit_and_token_settings_are_checked() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let port = free_port();
-    let (level, detail, advice) = of(
-        &doctor(&data, &["--listen", &port, "--memory-mb", "100000000", "-o", "json"]),
+    let address = free_address();
+    let (level, detail, advice) = check_result(
+        &doctor(&data, &["--listen", &address, "--memory-mb", "100000000", "-o", "json"]),
         1,
         "memory",
     );
     assert!(level == "problem" && advice.contains("--memory-mb"), "{detail}: {advice}");
-    let (level, detail, _) = of(
-        &doctor(&data, &["--listen", &port, "--max-connections", "100000000", "-o", "json"]),
+    let (level, detail, _) = check_result(
+        &doctor(&data, &["--listen", &address, "--max-connections", "100000000", "-o", "json"]),
         0,
         "files",
     );
     assert_eq!(level, "warning", "{detail}");
-    let (level, _, advice) = of(
+    let (level, _, advice) = check_result(
         &doctor(&data, &["--listen", "0.0.0.0:0", "--insecure-no-auth", "-o", "json"]),
         0,
         "access",
     );
     assert!(level == "warning" && advice.contains("KVSTORE_TOKEN"), "{advice}");
-    let (level, detail, _) =
-        of(&doctor(&data, &["--listen", &port, "--token", "short", "-o", "json"]), 0, "access");
+    let (level, detail, _) = check_result(
+        &doctor(&data, &["--listen", &address, "--token", "short", "-o", "json"]),
+        0,
+        "access",
+    );
     assert!(
         level == "warning" && detail.contains("can be guessed") && !detail.contains("short"),
         "{detail}"
@@ -184,9 +192,9 @@ fn memory_files_and_the_token_are_held_against_the_settings() {
 }
 
 #[test]
-fn settings_that_serve_would_refuse_are_a_problem() {
+fn settings_that_serve_would_reject_are_a_problem() {
     let dir = TempDir::new().expect("a directory");
-    let (level, detail, advice) = of(
+    let (level, detail, advice) = check_result(
         &doctor(&dir.path().join("data"), &["--listen", "0.0.0.0:0", "-o", "json"]),
         1,
         "settings",
@@ -195,14 +203,17 @@ fn settings_that_serve_would_refuse_are_a_problem() {
         level == "problem" && detail.contains("KVSTORE_TOKEN") && advice.contains("kvstore config"),
         "{detail}: {advice}"
     );
-    let mut command = kvstore(&["doctor", "--listen", &free_port()]);
+    let mut command = kvstore(&["doctor", "--listen", &free_address()]);
     command.current_dir(dir.path()).env("KVSTORE_MEMRY_MB", "100");
-    let said = expect_exit(&run(command, b""), 0);
-    assert!(said.contains("WARNING  settings") && said.contains("KVSTORE_MEMRY_MB"), "{said}");
+    let report = expect_exit(&run(command, b""), 0);
+    assert!(
+        report.contains("WARNING  settings") && report.contains("KVSTORE_MEMRY_MB"),
+        "{report}"
+    );
 }
 
 #[test]
-fn a_small_disk_in_memory_is_both_said() {
+fn small_tmpfs_is_reported_as_both_full_and_volatile() {
     let dir = TempDir::new().expect("a directory");
     let disk = dir.path().join("disk");
     fs::create_dir(&disk).expect("a directory");
@@ -210,21 +221,22 @@ fn a_small_disk_in_memory_is_both_said() {
         "'{}' doctor --data-dir {}/data --listen {} -o json",
         env!("CARGO_BIN_EXE_kvstore"),
         disk.display(),
-        free_port()
+        free_address()
     );
-    let output = run(on_a_small_disk(&disk, &line, ""), b"");
-    let (level, detail, _) = of(&output, 1, "space");
+    let output = run(with_small_disk(&disk, &line, ""), b"");
+    let (level, detail, _) = check_result(&output, 1, "space");
     assert!(level == "problem" && detail.contains("puts are refused"), "{detail}");
-    let (level, detail, _) = of(&output, 1, "filesystem");
+    let (level, detail, _) = check_result(&output, 1, "filesystem");
     assert!(level == "warning" && detail.starts_with("tmpfs is memory"), "{detail}");
     assert_eq!(text(&output.stderr), "");
 }
 
 /// Root may write there, and no directory can be made.
 #[test]
-fn a_directory_in_proc_can_not_be_made() {
-    let output = doctor(Path::new("/proc/kvstore/data"), &["--listen", &free_port(), "-o", "json"]);
-    let (level, detail, advice) = of(&output, 1, "data");
+fn data_directory_in_proc_cannot_be_created() {
+    let output =
+        doctor(Path::new("/proc/kvstore/data"), &["--listen", &free_address(), "-o", "json"]);
+    let (level, detail, advice) = check_result(&output, 1, "data");
     assert!(
         level == "problem"
             && detail.contains("can't be made in /proc")

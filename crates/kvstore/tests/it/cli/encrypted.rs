@@ -9,27 +9,27 @@ use std::{
     thread,
 };
 
-use kvstore_testkit::{Authority, Issued, Nginx, Redis, free_port};
+use kvstore_testkit::{Nginx, Redis, ServerCertificate, TestCa, free_port};
 use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
 /// A certificate for this name as `openssl req -x509` makes it: signed by itself, an authority's, and without alternative names.
-fn self_signed(folder: &Path, name: &str) -> Issued {
+fn self_signed(dir: &Path, name: &str) -> ServerCertificate {
     let mut command = Command::new("openssl");
     command.args([
         "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "key.pem", "-out", "cert.pem",
         "-days", "30", "-subj",
     ]);
-    command.arg(format!("/CN={name}")).current_dir(folder);
+    command.arg(format!("/CN={name}")).current_dir(dir);
     expect_exit(&run(command, b""), 0);
-    let read = |name: &str| std::fs::read_to_string(folder.join(name)).expect("a file");
-    Issued { certificate: read("cert.pem"), key: read("key.pem") }
+    let read = |name: &str| std::fs::read_to_string(dir.join(name)).expect("a file");
+    ServerCertificate { certificate: read("cert.pem"), key: read("key.pem") }
 }
 
 /// curl took such a certificate, and kvstore said `CaUsedAsEndEntity`.
 #[test]
-fn a_certificate_that_a_server_signed_itself_is_trusted_by_its_file() {
+fn self_signed_certificate_is_trusted_through_ca_file() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&dir.path().join("data"), &[]);
     let proxy = Nginx::start(&server.url, &self_signed(dir.path(), "localhost")).expect("nginx");
@@ -38,9 +38,9 @@ fn a_certificate_that_a_server_signed_itself_is_trusted_by_its_file() {
         run(kvstore(&[arguments, &["--url", url, "--ca-file", &file]].concat()), b"")
     };
     expect_exit(&client(&url, &["put", "k", "v"]), 0);
-    let refused = client(&url.replace("localhost", "127.0.0.1"), &["get", "k"]);
-    expect_exit(&refused, 7);
-    assert!(text(&refused.stderr).contains("for another name"), "{}", text(&refused.stderr));
+    let rejected = client(&url.replace("localhost", "127.0.0.1"), &["get", "k"]);
+    expect_exit(&rejected, 7);
+    assert!(text(&rejected.stderr).contains("for another name"), "{}", text(&rejected.stderr));
     // Another one of the same name is not trusted.
     self_signed(dir.path(), "localhost");
     expect_exit(&client(&url, &["get", "k"]), 7);
@@ -49,10 +49,10 @@ fn a_certificate_that_a_server_signed_itself_is_trusted_by_its_file() {
 
 /// `--ca-file` counted for `https://` alone.
 #[test]
-fn a_redis_is_trusted_by_the_certificates_of_ca_file() {
+fn ca_file_applies_to_redis_connections() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let (authority, port) = (Authority::new().expect("an authority"), free_port().expect("a port"));
+    let (authority, port) = (TestCa::new().expect("an authority"), free_port().expect("a port"));
     let issued = dir.path().join("issued");
     std::fs::create_dir(&issued).expect("a folder");
     authority
@@ -79,9 +79,9 @@ fn a_redis_is_trusted_by_the_certificates_of_ca_file() {
         let _redis = Redis::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
             .expect("Redis starts");
         let url = format!("rediss://127.0.0.1:{port}");
-        let refused = server.client(&["import", "--from-redis", &url], b"");
-        expect_exit(&refused, 2);
-        assert!(text(&refused.stderr).contains("--ca-file"), "{}", text(&refused.stderr));
+        let rejected = server.client(&["import", "--from-redis", &url], b"");
+        expect_exit(&rejected, 2);
+        assert!(text(&rejected.stderr).contains("--ca-file"), "{}", text(&rejected.stderr));
         let output = server.client(&["import", "--from-redis", &url, "--ca-file", &trusted], b"");
         assert_eq!(expect_exit(&output, 0), "0 entries stored\n");
     }
@@ -89,52 +89,52 @@ fn a_redis_is_trusted_by_the_certificates_of_ca_file() {
 }
 
 /// A proxy that connects to the port that it is asked for on loopback, and gives the head of each request.
-fn connecting_proxy() -> (String, Receiver<String>) {
+fn start_connect_proxy() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
-    let (heads, asked) = mpsc::channel();
+    let (request_sender, requests) = mpsc::channel();
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            let heads = heads.clone();
-            thread::spawn(move || connect(client, &heads));
+            let request_sender = request_sender.clone();
+            thread::spawn(move || tunnel(client, &request_sender));
         }
     });
-    (address, asked)
+    (address, requests)
 }
 
-fn connect(mut client: TcpStream, heads: &mpsc::Sender<String>) -> io::Result<()> {
+fn tunnel(mut client: TcpStream, request_sender: &mpsc::Sender<String>) -> io::Result<()> {
     let mut reader = BufReader::new(client.try_clone()?);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head)? > 0 {}
-    let target = head.split(' ').nth(1).unwrap_or_default().to_owned();
+    let mut headers = String::new();
+    while !headers.ends_with("\r\n\r\n") && reader.read_line(&mut headers)? > 0 {}
+    let target = headers.split(' ').nth(1).unwrap_or_default().to_owned();
     // The test may have ended.
-    let _ = heads.send(head);
+    let _ = request_sender.send(headers);
     let server = TcpStream::connect(target.replace("kv.test", "localhost"))?;
     client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
     let (mut to_server, mut from_server) = (server.try_clone()?, server);
-    let answers = thread::spawn(move || {
+    let responses = thread::spawn(move || {
         io::copy(&mut from_server, &mut client).and_then(|_| client.shutdown(Shutdown::Both))
     });
     io::copy(&mut reader, &mut to_server)?;
     to_server.shutdown(Shutdown::Write)?;
-    answers.join().unwrap_or(Ok(()))
+    responses.join().unwrap_or(Ok(()))
 }
 
 /// In a network with a proxy, an `https://` server could not be reached.
 #[test]
-fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
+fn proxy_environment_variables_work_as_in_curl() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(
         &dir.path().join("data"),
         &["--allowed-hosts", "kv.test,localhost,127.0.0.1"],
     );
-    let authority = Authority::new().expect("an authority");
+    let authority = TestCa::new().expect("an authority");
     let nginx = Nginx::start(
         &server.url,
         &authority.issue(&["localhost", "kv.test"]).expect("a certificate"),
     )
     .expect("nginx");
-    let (proxy, asked) = connecting_proxy();
+    let (proxy, requests) = start_connect_proxy();
     let put = |url: &str, environment: &[(&str, &str)]| {
         let mut command = kvstore(&["put", "k", "v", "--token", "secret", "--url", url]);
         command.env("KVSTORE_CA_FILE", authority.file()).envs(environment.iter().copied());
@@ -147,17 +147,23 @@ fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
         [("https_proxy", &*with_scheme), ("HTTPS_PROXY", "wrong:1")],
     ] {
         expect_exit(&put(&url, &environment), 0);
-        let head = asked.try_recv().expect("the proxy was asked").to_lowercase();
-        assert!(head.starts_with("connect kv.test:") && !head.contains("secret"), "{head}");
+        let headers = requests.try_recv().expect("the proxy was asked").to_lowercase();
+        assert!(
+            headers.starts_with("connect kv.test:") && !headers.contains("secret"),
+            "{headers}"
+        );
         assert_eq!(
-            head.contains("proxy-authorization: basic "),
+            headers.contains("proxy-authorization: basic "),
             environment[0].1.contains("pass"),
-            "{head}"
+            "{headers}"
         );
     }
     for url in [&nginx.url(), &server.url] {
         expect_exit(&put(url, &[("HTTPS_PROXY", &*proxy)]), 0);
-        assert!(asked.try_recv().is_err(), "the proxy was asked for {url}, which is on loopback");
+        assert!(
+            requests.try_recv().is_err(),
+            "the proxy was asked for {url}, which is on loopback"
+        );
     }
     // A put without a value ends before it connects, and after it has chosen its proxy.
     for (no_proxy, part) in
@@ -165,25 +171,26 @@ fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
     {
         let mut command = kvstore(&["put", "k", "--url", &url]);
         command.env("HTTPS_PROXY", format!("socks5://{proxy}")).env("no_proxy", no_proxy);
-        let said = text(&run(command, b"").stderr);
-        assert!(said.contains(part), "without {no_proxy}: {said}");
+        let stderr = text(&run(command, b"").stderr);
+        assert!(stderr.contains(part), "without {no_proxy}: {stderr}");
     }
-    let nothing = format!("127.0.0.1:{}", free_port().expect("a port"));
-    let refused = put(&url, &[("https_proxy", &format!("http://ann:pass@{nothing}"))]);
-    expect_exit(&refused, 7);
-    let said = text(&refused.stderr);
+    let closed_address = format!("127.0.0.1:{}", free_port().expect("a port"));
+    let rejected = put(&url, &[("https_proxy", &format!("http://ann:pass@{closed_address}"))]);
+    expect_exit(&rejected, 7);
+    let stderr = text(&rejected.stderr);
     assert!(
-        said.contains(&format!("the proxy {nothing} did not connect")) && !said.contains("pass"),
-        "{said}"
+        stderr.contains(&format!("the proxy {closed_address} did not connect"))
+            && !stderr.contains("pass"),
+        "{stderr}"
     );
     server.stop();
 }
 
 #[test]
-fn the_client_speaks_https_to_whom_it_is_told_to_trust() {
+fn client_connects_over_https_only_to_trusted_servers() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let authority = Authority::new().expect("an authority");
+    let authority = TestCa::new().expect("an authority");
     let proxy = Nginx::start(&server.url, &authority.issue(&["localhost"]).expect("a certificate"))
         .expect("nginx");
     let ca_file = authority.file().display().to_string();
@@ -199,25 +206,25 @@ fn the_client_speaks_https_to_whom_it_is_told_to_trust() {
         expect_exit(&client(&url, &ca_file, &["list", "a key"]), 0),
         "a key/with é\tsent in secret\n"
     );
-    let copy = dir.path().join("copy").display().to_string();
-    expect_exit(&client(&url, &ca_file, &["backup", &copy]), 0);
+    let backup_dir = dir.path().join("copy").display().to_string();
+    expect_exit(&client(&url, &ca_file, &["backup", &backup_dir]), 0);
 
-    let others = Authority::new().expect("another authority");
-    let others_file = others.file().display().to_string();
+    let other_ca = TestCa::new().expect("another authority");
+    let other_ca_file = other_ca.file().display().to_string();
     let (by_address, plain) =
         (url.replace("localhost", "127.0.0.1"), server.url.replace("http", "https"));
     for (url, ca_file, exit, advice) in [
-        (&url, &others_file, 7, "give the authority's certificate as --ca-file"),
+        (&url, &other_ca_file, 7, "give the authority's certificate as --ca-file"),
         (&by_address, &ca_file, 7, "for another name"),
         (&plain, &ca_file, 7, "speaks no TLS"),
         (&url, &"/nowhere".to_owned(), 2, "/nowhere"),
     ] {
-        let refused = client(url, ca_file, &["get", "a"]);
-        expect_exit(&refused, exit);
+        let rejected = client(url, ca_file, &["get", "a"]);
+        expect_exit(&rejected, exit);
         assert!(
-            text(&refused.stderr).contains(advice),
+            text(&rejected.stderr).contains(advice),
             "{url} with {ca_file} said {}",
-            text(&refused.stderr)
+            text(&rejected.stderr)
         );
     }
     server.stop();

@@ -1,13 +1,13 @@
 //! The client commands and their terminal output.
 
 mod access;
-mod bars;
 mod bench;
 mod config;
 mod doctor;
 mod encrypted;
-mod key_verbs;
-mod programs;
+mod json_output;
+mod key_commands;
+mod progress_bars;
 mod retries;
+mod subcommands;
 mod terminal;
-mod verbs;

@@ -16,7 +16,7 @@ use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
 /// They ended at the first 429.
 #[test]
-fn a_token_with_a_rate_slows_commands_down_and_ends_none() {
+fn rate_limit_slows_commands_down_without_failing_them() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--token", "first"]);
     let created = server.client(
@@ -24,7 +24,7 @@ fn a_token_with_a_rate_slows_commands_down_and_ends_none() {
         b"",
     );
     let token = expect_exit(&created, 0);
-    let ask = |arguments: &[&str], stdin: &[u8]| {
+    let run_client = |arguments: &[&str], stdin: &[u8]| {
         let mut command = kvstore(arguments);
         command
             .env_remove("KVSTORE_RETRIES")
@@ -34,7 +34,7 @@ fn a_token_with_a_rate_slows_commands_down_and_ends_none() {
     };
     let lines: String =
         (0..5_000).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"v\"}}\n")).collect();
-    let imported = ask(&["import", "-"], lines.as_bytes());
+    let imported = run_client(&["import", "-"], lines.as_bytes());
     assert_eq!(expect_exit(&imported, 0), "5000 entries stored\n");
     assert!(
         text(&imported.stderr).lines().count() <= 1,
@@ -43,19 +43,19 @@ fn a_token_with_a_rate_slows_commands_down_and_ends_none() {
     );
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| expect_exit(&ask(&["put", "a", "v"], b""), 0));
+            scope.spawn(|| expect_exit(&run_client(&["put", "a", "v"], b""), 0));
         }
     });
     assert!(
-        expect_exit(&ask(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"),
+        expect_exit(&run_client(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"),
         "each was applied once"
     );
-    assert_eq!(expect_exit(&ask(&["export", "--prefix", "k"], b""), 0), lines);
+    assert_eq!(expect_exit(&run_client(&["export", "--prefix", "k"], b""), 0), lines);
     server.stop();
 }
 
 #[test]
-fn the_rust_client_outlives_a_restart_and_its_watch_repeats_nothing() {
+fn rust_client_survives_a_restart_without_duplicate_watch_events() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
@@ -100,21 +100,21 @@ fn the_rust_client_outlives_a_restart_and_its_watch_repeats_nothing() {
 }
 
 #[test]
-fn a_watch_waits_as_long_as_a_proxy_asks_though_a_call_has_less_time() {
+fn watch_honors_retry_after_beyond_the_request_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
-    let answers = std::thread::spawn(move || {
-        ["429 Too Many Requests\r\nRetry-After: 2", "404 Not Found"].map(|head| {
+    let responder = std::thread::spawn(move || {
+        ["429 Too Many Requests\r\nRetry-After: 2", "404 Not Found"].map(|status| {
             let (mut stream, _) = listener.accept().expect("a connection");
             BufReader::new(&stream)
                 .lines()
                 .map_while(Result::ok)
                 .take_while(|line| !line.is_empty())
                 .for_each(drop);
-            let asked = Instant::now();
-            write!(stream, "HTTP/1.1 {head}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+            let received_at = Instant::now();
+            write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
                 .expect("an answer");
-            asked
+            received_at
         })
     });
     let output = kvstore(&["watch", "--url", &url, "--timeout", "2"])
@@ -122,6 +122,6 @@ fn a_watch_waits_as_long_as_a_proxy_asks_though_a_call_has_less_time() {
         .output()
         .expect("it ends");
     assert!(text(&output.stderr).contains("(HTTP 429); trying again"), "{output:?}");
-    let [first, second] = answers.join().expect("both were asked for");
+    let [first, second] = responder.join().expect("both were asked for");
     assert!(second - first >= Duration::from_secs(2), "it came back after {:?}", second - first);
 }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use crate::support::running::{Server, expect_exit, run};
 
 #[test]
-fn clients_are_generated_from_the_document_type_check_and_work() {
+fn clients_generated_from_openapi_type_check_and_work() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/generated-clients");
@@ -16,8 +16,8 @@ fn clients_are_generated_from_the_document_type_check_and_work() {
     command
         .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("generated-clients"))
         .env("KVSTORE_URL", &server.url);
-    let said = expect_exit(&run(command, b""), 0);
-    let told = std::fs::read_to_string(example.join("README.md")).expect("its README");
-    assert!(told.contains(&said), "README.md shows something else than this: {said}");
+    let output = expect_exit(&run(command, b""), 0);
+    let readme = std::fs::read_to_string(example.join("README.md")).expect("its README");
+    assert!(readme.contains(&output), "README.md shows something else than this: {output}");
     server.stop();
 }

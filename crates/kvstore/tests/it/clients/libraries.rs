@@ -29,7 +29,7 @@ use crate::support::{
 };
 
 /// Of `clients/`: the folder of a client, or a file.
-pub(crate) fn folder(name: &str) -> PathBuf {
+pub(crate) fn client_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../clients")
         .join(name)
@@ -47,21 +47,24 @@ pub(crate) fn python_environment() -> PathBuf {
         python3 -m venv --clear "$0"
         "$0/bin/pip" install --quiet --disable-pip-version-check --requirement "$1"
         cp "$1" "$0/installed""#;
-    command.args(["-ec", install]).arg(&environment).arg(folder("python/tests/requirements.txt"));
+    command
+        .args(["-ec", install])
+        .arg(&environment)
+        .arg(client_path("python/tests/requirements.txt"));
     expect_exit(&run(command, b""), 0);
     environment
 }
 
 /// A program that runs until the test ends.
-pub(crate) struct Program(Child);
+pub(crate) struct BackgroundProcess(Child);
 
-impl Program {
+impl BackgroundProcess {
     pub(crate) fn start(mut command: Command) -> Self {
         Self(command.spawn().expect("the program starts"))
     }
 }
 
-impl Drop for Program {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         // It may have ended already.
         let _ = self.0.kill();
@@ -70,17 +73,17 @@ impl Drop for Program {
 }
 
 #[test]
-fn the_javascript_client_does_what_its_tests_say() {
+fn javascript_client_test_suite_passes() {
     let mut command = Command::new("bash");
-    command.args(["-c", "exec node --test test/*.test.js"]).current_dir(folder("js"));
+    command.args(["-c", "exec node --test test/*.test.js"]).current_dir(client_path("js"));
     command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"));
     expect_exit(&run(command, b""), 0);
 }
 
 #[test]
-fn the_python_client_does_what_its_tests_say() {
+fn python_client_test_suite_passes() {
     let mut command = Command::new(python_environment().join("bin/python"));
-    command.args(["-m", "unittest"]).current_dir(folder("python"));
+    command.args(["-m", "unittest"]).current_dir(client_path("python"));
     command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("PYTHONDONTWRITEBYTECODE", "1");
     expect_exit(&run(command, b""), 0);
 }
@@ -95,12 +98,12 @@ fn the_python_client_and_its_examples_pass_lints_and_type_checks() {
     command
         .args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")])
         .arg(&environment)
-        .current_dir(folder("python"));
+        .current_dir(client_path("python"));
     expect_exit(&run(command, b""), 0);
 }
 
 #[test]
-fn a_page_of_another_origin_uses_the_client_as_it_lies_there() {
+fn cross_origin_page_uses_the_client_without_a_build_step() {
     let dir = TempDir::new().expect("a directory");
     let port = free_port().expect("a port");
     let origin = format!("http://127.0.0.1:{port}");
@@ -108,9 +111,9 @@ fn a_page_of_another_origin_uses_the_client_as_it_lies_there() {
     let mut files = Command::new("python3");
     files
         .args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()])
-        .current_dir(folder("js"))
+        .current_dir(client_path("js"))
         .stderr(Stdio::null());
-    let _files = Program::start(files);
+    let _files = BackgroundProcess::start(files);
     eventually("the files are served", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 
     let browser = Browser::start();
@@ -134,47 +137,49 @@ fn a_page_of_another_origin_uses_the_client_as_it_lies_there() {
 }
 
 /// What the batches of the Rust client do not have.
-const MISSING: &[&str] = &["check", "delete", "increment", "merge", "contentType"];
+const UNSUPPORTED_BATCH_FIELDS: &[&str] = &["check", "delete", "increment", "merge", "contentType"];
 
-fn is_known(step: &Value) -> bool {
+fn is_supported(step: &Value) -> bool {
     let mut items = step["args"][0].as_array().into_iter().flatten().filter_map(Value::as_object);
-    let is_plain = |item: &Map<String, Value>| MISSING.iter().all(|name| !item.contains_key(*name));
+    let is_plain = |item: &Map<String, Value>| {
+        UNSUPPORTED_BATCH_FIELDS.iter().all(|name| !item.contains_key(*name))
+    };
     items.all(is_plain)
 }
 
 #[tokio::test]
-async fn the_rust_client_answers_the_shared_cases_as_the_others_do() {
+async fn rust_client_passes_the_shared_client_cases() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let client = Client::new(&server.url, None).expect("a client");
-    let document = std::fs::read(folder("cases.json")).expect("the cases");
+    let document = std::fs::read(client_path("cases.json")).expect("the cases");
     let cases: Vec<Value> = serde_json::from_slice(&document).expect("JSON");
-    let mut known = 0;
+    let mut supported = 0;
     for case in &cases {
         let steps = case["steps"].as_array().expect("steps");
-        if !steps.iter().all(is_known) {
+        if !steps.iter().all(is_supported) {
             continue;
         }
-        known += 1;
+        supported += 1;
         let mut revisions = Map::new();
         for (index, step) in steps.iter().enumerate() {
-            let at = format!("{}, step {index}", case["name"]);
-            let answer = call(&client, step, &revisions).await;
-            match (step.get("fails"), &answer) {
-                (None, Ok(answer)) => {
+            let context = format!("{}, step {index}", case["name"]);
+            let result = call(&client, step, &revisions).await;
+            match (step.get("fails"), &result) {
+                (None, Ok(result)) => {
                     if let Some(expected) = step.get("gives") {
-                        assert_matches(answer, expected, &at);
+                        assert_matches(result, expected, &context);
                     }
                     if let Some(name) = step.get("as") {
-                        revisions.insert(text(name).to_owned(), answer["revision"].clone());
+                        revisions.insert(text(name).to_owned(), result["revision"].clone());
                     }
                 }
-                (Some(expected), Err(error)) => assert_fails(error, expected, &at),
-                (_, _) => panic!("{at}: {answer:?}"),
+                (Some(expected), Err(error)) => assert_fails(error, expected, &context),
+                (_, _) => panic!("{context}: {result:?}"),
             }
         }
     }
-    assert!(known >= 11, "the Rust client knows {known} of {} cases", cases.len());
+    assert!(supported >= 11, "the Rust client knows {supported} of {} cases", cases.len());
     server.stop();
 }
 
@@ -194,7 +199,7 @@ fn ttl(seconds: &Value) -> Result<Option<Ttl>, ClientError> {
         .map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 
-fn stored(value: &Value) -> (Bytes, Option<MediaType>) {
+fn encode_value(value: &Value) -> (Bytes, Option<MediaType>) {
     match value {
         Value::String(text) => (text.clone().into(), None),
         Value::Object(bytes) if bytes.contains_key("$bytes") => {
@@ -219,7 +224,7 @@ fn condition(options: &Value, revisions: &Map<String, Value>) -> Option<Conditio
 }
 
 /// An entry as cases have it.
-fn shown(entry: &Entry) -> Value {
+fn entry_to_json(entry: &Entry) -> Value {
     let bytes = entry.value.clone().unwrap_or_default();
     let value = match (entry.content_type.as_deref(), std::str::from_utf8(&bytes)) {
         (Some(MediaType::JSON), _) => serde_json::from_slice(&bytes).expect("JSON"),
@@ -240,9 +245,9 @@ async fn call(
     let (argument, options) = (&step["args"][0], &step["options"]);
     let condition = |options| condition(options, revisions);
     Ok(match text(&step["call"]) {
-        "get" => client.get(&key(argument)?).await?.as_ref().map_or(Value::Null, shown),
+        "get" => client.get(&key(argument)?).await?.as_ref().map_or(Value::Null, entry_to_json),
         "put" => {
-            let (value, implied) = stored(&step["args"][1]);
+            let (value, implied) = encode_value(&step["args"][1]);
             let media_type = options["contentType"]
                 .as_str()
                 .map(|name| MediaType::new(name).expect("a media type"))
@@ -260,7 +265,7 @@ async fn call(
                 idempotency: None,
             };
             let entry = client.put(&key(argument)?, value.clone(), &options).await?.entry;
-            shown(&Entry { value: Some(value), ..entry })
+            entry_to_json(&Entry { value: Some(value), ..entry })
         }
         "delete" => client
             .delete(
@@ -277,14 +282,14 @@ async fn call(
                 .read_many(&keys)
                 .await?
                 .iter()
-                .map(|entry| entry.as_ref().map_or(Value::Null, shown))
+                .map(|entry| entry.as_ref().map_or(Value::Null, entry_to_json))
                 .collect()
         }
         "batch" => {
             let items = argument.as_array().expect("items").iter().map(|item| {
                 Ok(BatchItem {
                     key: key(&item["key"])?,
-                    value: stored(&item["value"]).0,
+                    value: encode_value(&item["value"]).0,
                     ttl: ttl(&item["ttl"])?,
                     condition: condition(item),
                 })
@@ -301,17 +306,17 @@ async fn patch(
     step: &Value,
     condition: Option<Condition>,
 ) -> Result<Value, ClientError> {
-    let (by, options) = (&step["args"][1], &step["options"]);
+    let (operand, options) = (&step["args"][1], &step["options"]);
     let edit = match (text(&step["call"]), ttl(&options["initialTtl"])?) {
         ("increment", Some(initial_ttl)) => {
-            Edit::IncrementFor { by: by.as_i64().unwrap_or(1), initial_ttl }
+            Edit::IncrementFor { by: operand.as_i64().unwrap_or(1), initial_ttl }
         }
-        ("increment", None) => Edit::Increment(by.as_i64().unwrap_or(1)),
-        ("merge", _) => Edit::Merge(by.to_string()),
+        ("increment", None) => Edit::Increment(operand.as_i64().unwrap_or(1)),
+        ("merge", _) => Edit::Merge(operand.to_string()),
         (_, _) => Edit::Keep,
     };
     let expiry = match (&edit, ttl(&options["ttl"])?) {
-        (Edit::Keep, _) => Expiry::Set(ttl(by)?),
+        (Edit::Keep, _) => Expiry::Set(ttl(operand)?),
         (_, Some(ttl)) => Expiry::Set(Some(ttl)),
         (_, None) => Expiry::Keep,
     };
@@ -325,27 +330,27 @@ async fn patch(
         .await
     {
         Err(error) if error.status() == Some(404) => Ok(Value::Null),
-        answer => Ok(shown(&answer?.entry)),
+        result => Ok(entry_to_json(&result?.entry)),
     }
 }
 
 async fn list(client: &Client, options: &Value) -> Result<Value, ClientError> {
-    let at = |name: &str| options.get(name).map(key).transpose();
+    let key_option = |name: &str| options.get(name).map(key).transpose();
     let limit = options["limit"]
         .as_u64()
         .map_or(usize::MAX, |limit| usize::try_from(limit).expect("a limit"));
     let mut pages = client.pages(&PageQuery {
         prefix: options["prefix"].as_str().map(str::to_owned),
         contains: options["contains"].as_str().map(str::to_owned),
-        start: at("start")?,
-        end: at("end")?,
+        start: key_option("start")?,
+        end: key_option("end")?,
         reverse: options["reverse"] == true,
         keys_only: options["keysOnly"] == true,
         ..PageQuery::default()
     });
     let mut entries = Vec::new();
     while let Some(page) = pages.next_page().await? {
-        entries.extend(page.iter().map(shown));
+        entries.extend(page.iter().map(entry_to_json));
     }
     entries.truncate(limit);
     Ok(entries.into())
@@ -353,41 +358,43 @@ async fn list(client: &Client, options: &Value) -> Result<Value, ClientError> {
 
 /// Entries have more members than a case names; values must be equal.
 #[track_caller]
-fn assert_matches(found: &Value, expected: &Value, at: &str) {
+fn assert_matches(found: &Value, expected: &Value, context: &str) {
     match expected {
-        Value::Object(members) if members.contains_key("$any") => assert!(!found.is_null(), "{at}"),
-        Value::Object(members) => {
-            for (name, member) in members {
+        Value::Object(fields) if fields.contains_key("$any") => {
+            assert!(!found.is_null(), "{context}")
+        }
+        Value::Object(fields) => {
+            for (name, field) in fields {
                 if name == "value" {
-                    assert_eq!(&found["value"], member, "{at}");
+                    assert_eq!(&found["value"], field, "{context}");
                 } else {
-                    assert_matches(&found[name], member, &format!("{at}, {name}"));
+                    assert_matches(&found[name], field, &format!("{context}, {name}"));
                 }
             }
         }
         Value::Array(items) => {
-            assert_eq!(found.as_array().map(Vec::len), Some(items.len()), "{at}: {found}");
+            assert_eq!(found.as_array().map(Vec::len), Some(items.len()), "{context}: {found}");
             items.iter().enumerate().for_each(|(index, item)| {
-                assert_matches(&found[index], item, &format!("{at}, {index}"))
+                assert_matches(&found[index], item, &format!("{context}, {index}"))
             });
         }
-        _ => assert_eq!(found, expected, "{at}"),
+        _ => assert_eq!(found, expected, "{context}"),
     }
 }
 
 #[track_caller]
-fn assert_fails(error: &ClientError, expected: &Value, at: &str) {
+fn assert_fails(error: &ClientError, expected: &Value, context: &str) {
     assert_eq!(
         matches!(error, ClientError::ConditionFailed { .. }),
         expected["error"] == "ConditionFailed",
-        "{at}: {error}"
+        "{context}: {error}"
     );
-    if let (Some(status), Some(known)) = (expected["status"].as_u64(), error.status()) {
-        assert_eq!(u64::from(known), status, "{at}: {error}");
+    if let (Some(status), Some(actual)) = (expected["status"].as_u64(), error.status()) {
+        assert_eq!(u64::from(actual), status, "{context}: {error}");
     }
     if let ClientError::ConditionFailed { current, .. } = error
         && expected.get("entry").is_some_and(Value::is_null)
     {
-        assert_eq!(*current, None, "{at}: {error}");
+        assert_eq!(*current, None, "{context}: {error}");
     }
 }

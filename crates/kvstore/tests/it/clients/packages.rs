@@ -6,7 +6,7 @@ use kvstore_testkit::free_port;
 use tempfile::TempDir;
 
 use crate::{
-    clients::libraries::{Program, folder, python_environment},
+    clients::libraries::{BackgroundProcess, client_path, python_environment},
     support::{
         chromium::Browser,
         running::{Server, eventually, expect_exit, run},
@@ -18,16 +18,16 @@ const PAGE_BYTES_MAX: usize = 15_000;
 const TOKEN: &str = "a-token-of-20-letters";
 
 /// A script in a folder, whose `bin/` comes first on the PATH, with the server in its environment.
-fn shell(place: &Path, server: &Server, script: &str) -> Command {
+fn shell(dir: &Path, server: &Server, script: &str) -> Command {
     let mut command = Command::new("bash");
     command
         .args(["-eo", "pipefail", "-c", &format!("PATH=$PWD/bin:$PATH\n{script}")])
-        .current_dir(place);
+        .current_dir(dir);
     command
         .env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"))
         .env("KVSTORE_URL", &server.url)
         .env("KVSTORE_TOKEN", TOKEN);
-    command.env("CLIENTS", folder(".")).env("NEXT_TELEMETRY_DISABLED", "1");
+    command.env("CLIENTS", client_path(".")).env("NEXT_TELEMETRY_DISABLED", "1");
     command
 }
 
@@ -36,16 +36,16 @@ fn server_with_token(dir: &TempDir) -> Server {
 }
 
 #[test]
-fn the_packages_hold_licence_and_readme_load_quickly_and_work_outside_the_checkout() {
+fn packages_are_complete_small_and_work_outside_the_repository() {
     let dir = TempDir::new().expect("a directory");
     let server = server_with_token(&dir);
-    let said = |script: &str| {
+    let run_script = |script: &str| {
         let mut command = shell(dir.path(), &server, script);
         command.env("PYTHON", python_environment().join("bin/python"));
         expect_exit(&run(command, b""), 0)
     };
     // What npm and pip do with them.
-    said(
+    run_script(
         r#""$CLIENTS/../scripts/package-clients.sh" .
         mkdir -p node_modules/@kvstore/client
         tar -xzf kvstore-client-*.tgz -C node_modules/@kvstore/client --strip-components 1
@@ -55,7 +55,7 @@ fn the_packages_hold_licence_and_readme_load_quickly_and_work_outside_the_checko
         grep -q '^# kvstore for Python' python/*.dist-info/METADATA"#,
     );
     // `dist/cjs` is what Jest and Node.js before 20.19 are given for `require`.
-    let uses = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
+    let usage_script = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
         for name in @kvstore/client ./node_modules/@kvstore/client/dist/kvstore.js; do
             node --input-type=module -e "import { KvStore } from '$name'; await $count"
         done
@@ -64,8 +64,8 @@ fn the_packages_hold_licence_and_readme_load_quickly_and_work_outside_the_checko
         done
         PYTHONPATH=python "$PYTHON" -c 'from os import environ as e; from kvstore_client import KvStore
 print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
-    assert_eq!(said(uses), "4\n");
-    let bytes: usize = said("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c")
+    assert_eq!(run_script(usage_script), "4\n");
+    let bytes: usize = run_script("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c")
         .trim()
         .parse()
         .expect("a number");
@@ -75,14 +75,14 @@ print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
 
 /// One test, since all parts need the same tools, which are installed once.
 #[test]
-fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value_of_now() {
+fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     let dir = TempDir::new().expect("a directory");
     let server = server_with_token(&dir);
-    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-node");
-    std::fs::create_dir_all(&place).expect("a folder");
-    let said = |script: &str| expect_exit(&run(shell(&place, &server, script), b""), 0);
-    said(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
-    said(
+    let work_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-node");
+    std::fs::create_dir_all(&work_dir).expect("a folder");
+    let run_script = |script: &str| expect_exit(&run(shell(&work_dir, &server, script), b""), 0);
+    run_script(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
+    run_script(
         r#"exec >&2
         oxlint --deny-warnings --no-ignore client/*.*js client/test app
         tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
@@ -90,19 +90,19 @@ fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value
         node --test --test-name-pattern 'through a proxy' client/test/outages.test.js"#,
     );
 
-    said(
+    run_script(
         r#""$KVSTORE" put motto 'of the build'; node node_modules/next/dist/bin/next build >&2; "$KVSTORE" put motto 'of the start'"#,
     );
     let port = free_port().expect("a port");
     let start = format!(
         "exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} >/dev/null"
     );
-    let _next = Program::start(shell(&place, &server, &start));
+    let _next = BackgroundProcess::start(shell(&work_dir, &server, &start));
     eventually("Next.js listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let url = format!("http://127.0.0.1:{port}");
-    let page = said(&format!("curl -sSf {url}"));
+    let page = run_script(&format!("curl -sSf {url}"));
     assert!(page.contains("<h1>of the start</h1>"), "{page}");
-    said(r#""$KVSTORE" put motto 'of now'"#);
+    run_script(r#""$KVSTORE" put motto 'of now'"#);
 
     let browser = Browser::start();
     browser.open(&format!("{url}/relative"));
@@ -116,9 +116,9 @@ fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value
         "hydration",
         "Object.keys(document.forms[0]).some((name) => name.startsWith('__react'))",
     );
-    browser.type_in("[name=name]", "ada");
+    browser.type_into("[name=name]", "ada");
     browser.click("#enter");
-    browser.type_in("[name=title]", "from the page");
+    browser.type_into("[name=title]", "from the page");
     browser.run(
         r#"const chosen = new DataTransfer();
         chosen.items.add(new File(['<svg xmlns="http://www.w3.org/2000/svg" width="7" height="7"/>'], 'a.svg', { type: 'image/svg+xml' }));
@@ -126,13 +126,13 @@ fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value
     );
     browser.click("#add");
     browser.wait("the picture", "document.querySelector('li img')?.naturalWidth === 7");
-    said(
+    run_script(
         r#""$KVSTORE" put todo/bob/1 '{"title": "from elsewhere", "done": false}' --content-type application/json"#,
     );
     browser.click("li input");
     let shown = "[...document.querySelectorAll('li')].map((item) => [item.innerText.trim(), item.querySelector('input').checked]).join()";
     browser.wait("both changes", &format!("{shown} === 'from the page,true,from elsewhere,false'"));
-    browser.picture("next-todos");
+    browser.screenshot("next-todos");
     drop(browser);
     server.stop();
 }

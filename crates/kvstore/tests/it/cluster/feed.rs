@@ -12,19 +12,22 @@ use crate::support::{
 const KEYS: usize = 90;
 const NODES: [usize; 3] = [0, 1, 2];
 
-fn leads(server: &Server) -> bool {
+fn is_leader(server: &Server) -> bool {
     server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
 }
 
 /// A page at a node; `None` where it can't say.
 fn page(server: &Server, query: &str) -> Option<Value> {
-    let answer = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    assert!(head.starts_with("HTTP/1.1 200 ") || head.starts_with("HTTP/1.1 503 "), "{answer}");
-    head.starts_with("HTTP/1.1 200 ").then(|| serde_json::from_str(body).expect("JSON"))
+    let response = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
+    let (headers, body) = response.split_once("\r\n\r\n").expect("a head and a body");
+    assert!(
+        headers.starts_with("HTTP/1.1 200 ") || headers.starts_with("HTTP/1.1 503 "),
+        "{response}"
+    );
+    headers.starts_with("HTTP/1.1 200 ").then(|| serde_json::from_str(body).expect("JSON"))
 }
 
-fn read_on(server: &Server, cursor: &mut String, seen: &mut HashMap<String, u32>) {
+fn read_next_page(server: &Server, cursor: &mut String, seen: &mut HashMap<String, u32>) {
     let Some(page) = page(server, &format!("cursor={cursor}")) else { return };
     page.get("next_cursor").and_then(Value::as_str).expect("it is always there").clone_into(cursor);
     for change in page.get("changes").and_then(Value::as_array).expect("a list") {
@@ -35,24 +38,24 @@ fn read_on(server: &Server, cursor: &mut String, seen: &mut HashMap<String, u32>
 }
 
 #[test]
-fn a_listener_that_goes_from_node_to_node_misses_nothing_when_leaders_are_killed() {
+fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
     let nodes = Nodes::new(3);
     let mut running: Vec<_> = NODES.iter().map(|node| nodes.start(*node, &NODES)).collect();
-    eventually("the cluster is made", || running.iter().any(leads));
+    eventually("the cluster is made", || running.iter().any(is_leader));
     let mut cursor = String::new();
     eventually("there is a cursor", || {
-        let begin = page(&running[0], "");
-        cursor = begin
+        let first_page = page(&running[0], "");
+        cursor = first_page
             .as_ref()
             .and_then(|page| page["next_cursor"].as_str())
             .unwrap_or_default()
             .to_owned();
-        begin.is_some()
+        first_page.is_some()
     });
     let mut seen: HashMap<String, u32> = HashMap::new();
     for key in 0..KEYS {
         if key % 30 == 10 {
-            let leader = running.iter().position(leads).expect("a leader");
+            let leader = running.iter().position(is_leader).expect("a leader");
             drop(running.remove(leader));
             running.insert(leader, nodes.start(leader, &NODES));
         }
@@ -62,10 +65,10 @@ fn a_listener_that_goes_from_node_to_node_misses_nothing_when_leaders_are_killed
             // It was stored by a try whose answer was lost.
             stored.status.success() || text(&stored.stderr).contains("condition")
         });
-        read_on(&running[(key + 1) % 3], &mut cursor, &mut seen);
+        read_next_page(&running[(key + 1) % 3], &mut cursor, &mut seen);
     }
     eventually("all is seen", || {
-        read_on(&running[0], &mut cursor, &mut seen);
+        read_next_page(&running[0], &mut cursor, &mut seen);
         seen.len() == KEYS
     });
     assert!(seen.values().all(|times| *times == 1), "{seen:?}");

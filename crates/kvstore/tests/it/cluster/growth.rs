@@ -26,8 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GROWTH_MAX: Duration = Duration::from_secs(20 * 60);
 
 #[expect(clippy::disallowed_methods, reason = "a rate is held by waiting")]
-fn wait_until(moment: Instant) {
-    std::thread::sleep(moment.saturating_duration_since(Instant::now()));
+fn sleep_until(deadline: Instant) {
+    std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
 }
 
 /// A loopback address that leads to another one. All bytes towards it share one rate.
@@ -38,45 +38,45 @@ fn slow_link_to(node: String) -> String {
         Arc::new(Mutex::new(Instant::now())),
     );
     std::thread::spawn(move || {
-        for (near, far) in listener
+        for (inbound, outbound) in listener
             .incoming()
             .flatten()
-            .filter_map(|near| Some((near, TcpStream::connect(&node).ok()?)))
+            .filter_map(|inbound| Some((inbound, TcpStream::connect(&node).ok()?)))
         {
             let (back_from, back_to) =
-                (far.try_clone().expect("a handle"), near.try_clone().expect("a handle"));
+                (outbound.try_clone().expect("a handle"), inbound.try_clone().expect("a handle"));
             let free_at = Arc::clone(&free_at);
-            std::thread::spawn(move || carry(near, far, Some(&free_at)));
-            std::thread::spawn(move || carry(back_from, back_to, None));
+            std::thread::spawn(move || forward(inbound, outbound, Some(&free_at)));
+            std::thread::spawn(move || forward(back_from, back_to, None));
         }
     });
     address
 }
 
-fn carry(
+fn forward(
     mut from: TcpStream,
     mut to: TcpStream,
     free_at: Option<&Mutex<Instant>>,
 ) -> io::Result<()> {
     to.set_nodelay(true)?;
-    let mut piece = vec![0; 256 << 10];
-    while let Ok(read @ 1..) = from.read(&mut piece) {
+    let mut buffer = vec![0; 256 << 10];
+    while let Ok(read @ 1..) = from.read(&mut buffer) {
         if let Some(free_at) = free_at {
             let mut free_at = free_at.lock().expect("no panic");
             *free_at = Instant::now().max(*free_at)
                 + Duration::from_secs(read as u64) / LINK_BYTES_PER_SECOND;
             let arrival = *free_at;
             drop(free_at);
-            wait_until(arrival);
+            sleep_until(arrival);
         }
-        to.write_all(piece.split_at(read).0)?;
+        to.write_all(buffer.split_at(read).0)?;
     }
     to.shutdown(Shutdown::Both)
 }
 
 #[test]
 #[ignore = "it takes minutes"]
-fn one_node_with_two_gigabytes_becomes_three_under_writes() {
+fn single_node_with_2_gb_grows_to_three_under_write_load() {
     let (nodes, mut noise) = (Nodes::new(3), vec![0; 1_000_000]);
     std::fs::File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut noise))
@@ -93,7 +93,7 @@ fn one_node_with_two_gigabytes_becomes_three_under_writes() {
         });
     }
     single.stop();
-    nodes.offline("init", 0, 0);
+    nodes.run_offline("init", 0, 0);
     let all = [nodes.address(0), slow_link_to(nodes.address(1)), slow_link_to(nodes.address(2))]
         .join(",");
     let start = |node| {
@@ -103,35 +103,40 @@ fn one_node_with_two_gigabytes_becomes_three_under_writes() {
     };
     let first = start(0);
     eventually("the first node serves", || put(&nodes.address(0), "first", b"1", PAUSE_MAX));
-    let (others, began) = ([start(1), start(2)], Instant::now());
-    let (mut grown, mut last_write, mut longest_pause, mut log_peak, mut written) =
-        (None, began, Duration::ZERO, 0, 0);
+    let (others, started) = ([start(1), start(2)], Instant::now());
+    let (mut grown_after, mut last_write, mut longest_pause, mut log_peak, mut written) =
+        (None, started, Duration::ZERO, 0, 0);
     // The writes go on for a while after the new nodes have a voice.
-    for turn in (0..).take_while(|_| began.elapsed() < GROWTH_MAX) {
-        wait_until(began + Duration::from_secs(turn) / WRITES_PER_SECOND);
-        if put(&nodes.address(0), &format!("hot-{}", turn % 100), &noise[..WRITE_BYTES], PAUSE_MAX)
-        {
+    for iteration in (0..).take_while(|_| started.elapsed() < GROWTH_MAX) {
+        sleep_until(started + Duration::from_secs(iteration) / WRITES_PER_SECOND);
+        if put(
+            &nodes.address(0),
+            &format!("hot-{}", iteration % 100),
+            &noise[..WRITE_BYTES],
+            PAUSE_MAX,
+        ) {
             (longest_pause, last_write, written) =
                 (longest_pause.max(last_write.elapsed()), Instant::now(), written + WRITE_BYTES);
         }
-        if turn % 20 == 0 {
+        if iteration % 20 == 0 {
             log_peak = log_mib(&nodes.data(0)).max(log_peak);
             let status = text(&first.client(&["cluster", "status"], b"").stdout);
-            grown = grown.or((status.matches("\tfollower").count() == 2).then(|| began.elapsed()));
+            grown_after = grown_after
+                .or((status.matches("\tfollower").count() == 2).then(|| started.elapsed()));
         }
-        if grown.is_some_and(|grown| began.elapsed() > grown + 4 * PAUSE_MAX) {
+        if grown_after.is_some_and(|grown_after| started.elapsed() > grown_after + 4 * PAUSE_MAX) {
             break;
         }
     }
-    let (pause, copies) = (
+    let (pause, snapshots) = (
         longest_pause.max(last_write.elapsed()),
-        first.said().matches("another node gets a copy").count(),
+        first.log().matches("another node gets a copy").count(),
     );
-    let rate = written as f64 / 1e6 / began.elapsed().as_secs_f64();
+    let rate = written as f64 / 1e6 / started.elapsed().as_secs_f64();
     println!(
-        "three voices after {grown:.0?}; {copies} copies; {rate:.1} MB/s of writes, longest pause {pause:.1?}; log at most {log_peak} MiB"
+        "three voices after {grown_after:.0?}; {snapshots} copies; {rate:.1} MB/s of writes, longest pause {pause:.1?}; log at most {log_peak} MiB"
     );
-    assert!(grown.is_some() && pause < PAUSE_MAX && copies == 2, "{}", first.said());
+    assert!(grown_after.is_some() && pause < PAUSE_MAX && snapshots == 2, "{}", first.log());
     for node in &others {
         eventually("a new node has the last value", || {
             node.client(&["get", &format!("cold-{}", DATA_MB - 1)], b"").stdout == noise

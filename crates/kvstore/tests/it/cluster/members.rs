@@ -26,47 +26,47 @@ fn id_of(server: &Server, address: &str) -> String {
 
 fn export(server: &Server) -> String {
     let exported = server.client(&["export"], b"");
-    assert!(exported.status.success(), "{}; the server: {}", text(&exported.stderr), server.said());
+    assert!(exported.status.success(), "{}; the server: {}", text(&exported.stderr), server.log());
     text(&exported.stdout)
 }
 
-fn has_all_with_a_voice(server: &Server, count: usize) -> bool {
+fn has_voters(server: &Server, count: usize) -> bool {
     let members = members(server);
     members.len() == count && members.iter().all(|[_, _, role]| role != "learner")
 }
 
 #[test]
-fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
+fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     let nodes = Nodes::new(4);
-    let alone = Server::start(&nodes.data(0), &[]);
+    let standalone = Server::start(&nodes.data(0), &[]);
     expect_exit(
-        &alone.client(
+        &standalone.client(
             &["import", "-"],
             b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":[2]}\n",
         ),
         0,
     );
-    let before = export(&alone);
-    alone.stop();
+    let before = export(&standalone);
+    standalone.stop();
 
-    let refused = kvstore(&["serve", "--listen", &nodes.address(0), "--data-dir"]);
-    let refused = run(
+    let rejected = kvstore(&["serve", "--listen", &nodes.address(0), "--data-dir"]);
+    let rejected = run(
         {
-            let mut refused = refused;
-            refused.arg(nodes.data(0)).env("REPLICA_NODES", "n1,n2,n3");
-            refused
+            let mut rejected = rejected;
+            rejected.arg(nodes.data(0)).env("REPLICA_NODES", "n1,n2,n3");
+            rejected
         },
         b"",
     );
-    expect_exit(&refused, 3);
-    assert!(text(&refused.stderr).contains("kvstore cluster init"), "{}", text(&refused.stderr));
+    expect_exit(&rejected, 3);
+    assert!(text(&rejected.stderr).contains("kvstore cluster init"), "{}", text(&rejected.stderr));
 
-    nodes.offline("init", 0, 0);
-    assert!(nodes.offline("init", 0, 3).contains("belongs to a node of a cluster"));
+    nodes.run_offline("init", 0, 0);
+    assert!(nodes.run_offline("init", 0, 3).contains("belongs to a node of a cluster"));
     let first = nodes.start(0, &[0, 1, 2]);
     assert_eq!(export(&first), before, "it serves alone until the others are there");
     let (second, third) = (nodes.start(1, &[0, 1, 2]), nodes.start(2, &[0, 1, 2]));
-    eventually("the cluster has three nodes", || has_all_with_a_voice(&first, 3));
+    eventually("the cluster has three nodes", || has_voters(&first, 3));
     for node in [&second, &third] {
         assert_eq!(export(node), before);
     }
@@ -80,7 +80,7 @@ fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
     });
     expect_exit(&second.client(&["cluster", "replace", &lost, &nodes.address(3)], b""), 0);
     expect_exit(&fourth.client(&["put", "c", "3"], b""), 0);
-    assert!(has_all_with_a_voice(&fourth, 3), "{:?}", members(&fourth));
+    assert!(has_voters(&fourth, 3), "{:?}", members(&fourth));
     assert!(export(&fourth).starts_with(&before));
 
     // The lost one was only switched off. It keeps out, and says what is to be done.
@@ -96,9 +96,9 @@ fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
         (&["remove", "the second one"], "16 hexadecimal digits"),
         (&["replace", &lost, &nodes.address(3)], "there is no node"),
     ] {
-        let refused = third.client(&[&["cluster"], arguments].concat(), b"");
-        expect_exit(&refused, 2);
-        assert!(text(&refused.stderr).contains(reason), "{}", text(&refused.stderr));
+        let rejected = third.client(&[&["cluster"], arguments].concat(), b"");
+        expect_exit(&rejected, 2);
+        assert!(text(&rejected.stderr).contains(reason), "{}", text(&rejected.stderr));
     }
     let leader =
         members(&third).into_iter().find(|[_, _, role]| role == "leader").expect("a leader");
@@ -106,23 +106,21 @@ fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
     let rest = [(&second, 1), (&third, 2), (&fourth, 3)]
         .into_iter()
         .find(|(_, node)| !leader[1].ends_with(&nodes.address(*node)));
-    eventually("two nodes are left", || {
-        has_all_with_a_voice(rest.expect("a node that stays").0, 2)
-    });
+    eventually("two nodes are left", || has_voters(rest.expect("a node that stays").0, 2));
 }
 
 #[test]
-fn one_node_of_three_goes_on_as_a_new_cluster() {
+fn one_node_of_three_is_recovered_as_a_new_cluster() {
     let nodes = Nodes::new(3);
     let running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
     eventually("the cluster is made", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
     });
     let before = export(&running[2]);
-    assert!(nodes.offline("recover", 2, 3).contains("in use"));
+    assert!(nodes.run_offline("recover", 2, 3).contains("in use"));
     drop(running);
 
-    nodes.offline("recover", 2, 0);
+    nodes.run_offline("recover", 2, 0);
     let survivor = nodes.start(2, &[0, 1, 2]);
     assert_eq!(export(&survivor), before);
     // One of the others comes back after all: it stays out, with what it has.
@@ -135,7 +133,7 @@ fn one_node_of_three_goes_on_as_a_new_cluster() {
         std::fs::remove_dir_all(nodes.data(node)).expect("removable");
     }
     let others = [nodes.start(0, &[0, 1, 2]), nodes.start(1, &[0, 1, 2])];
-    eventually("the cluster has three nodes again", || has_all_with_a_voice(&survivor, 3));
+    eventually("the cluster has three nodes again", || has_voters(&survivor, 3));
     for node in &others {
         assert_eq!(export(node), export(&survivor));
     }
@@ -143,45 +141,45 @@ fn one_node_of_three_goes_on_as_a_new_cluster() {
 
 /// It was taken for a store without files of its own, and made none without a word.
 #[test]
-fn a_node_of_a_cluster_makes_its_scheduled_backups() {
+fn cluster_node_creates_scheduled_backups() {
     let (nodes, backups) = (Nodes::new(3), tempfile::TempDir::new().expect("a directory"));
     Server::start(&nodes.data(0), &[]).stop();
-    nodes.offline("init", 0, 0);
+    nodes.run_offline("init", 0, 0);
     let node =
         nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
     node.wait_for("a backup was made and found sound");
-    let copy = std::fs::read_dir(backups.path())
+    let backup_dir = std::fs::read_dir(backups.path())
         .expect("readable")
         .next()
         .expect("a backup")
         .expect("readable")
         .path();
-    expect_exit(&run(kvstore(&["check", copy.to_str().expect("UTF-8")]), b""), 0);
+    expect_exit(&run(kvstore(&["check", backup_dir.to_str().expect("UTF-8")]), b""), 0);
     node.stop();
 }
 
 #[test]
-fn a_check_reads_the_log_of_a_clusters_node_too() {
+fn check_verifies_the_raft_log_of_a_cluster_node() {
     let nodes = Nodes::new(3);
     Server::start(&nodes.data(0), &[]).stop();
-    nodes.offline("init", 0, 0);
+    nodes.run_offline("init", 0, 0);
     let node = nodes.start(0, &[0, 1, 2]);
     expect_exit(&node.client(&["put", "a", "1"], b""), 0);
     node.stop();
     let check = || run(kvstore(&["check", nodes.data(0).to_str().expect("UTF-8")]), b"");
     expect_exit(&check(), 0);
     std::fs::remove_file(nodes.data(0).join("raft/MARK")).expect("removable");
-    let damaged = check();
-    expect_exit(&damaged, 4);
-    assert!(text(&damaged.stdout).contains("the cluster's log"), "{}", text(&damaged.stdout));
+    let corrupt = check();
+    expect_exit(&corrupt, 4);
+    assert!(text(&corrupt.stdout).contains("the cluster's log"), "{}", text(&corrupt.stdout));
 }
 
 /// The log kept request bodies alive, and with them all memory for requests.
 #[test]
-fn a_node_with_little_memory_goes_on_taking_writes() {
+fn node_with_little_memory_keeps_accepting_writes() {
     let nodes = Nodes::new(3);
     Server::start(&nodes.data(0), &[]).stop();
-    nodes.offline("init", 0, 0);
+    nodes.run_offline("init", 0, 0);
     let node = nodes.start_with(0, &[0, 1, 2], &["--memory-mb", "64"]);
     let large = "v".repeat(1 << 20);
     for number in 0..24 {

@@ -17,7 +17,7 @@ use crate::support::{
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
-const PAGE: &str = include_str!("../../../../../docs/operations/cluster.md");
+const MANUAL_PAGE: &str = include_str!("../../../../../docs/operations/cluster.md");
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// Returns the heading and the text of each procedure in a part of the page.
@@ -32,8 +32,9 @@ struct Row(VecDeque<&'static str>);
 
 impl Row {
     fn of(title: &str) -> Self {
-        let (_, steps) =
-            procedures(PAGE).find(|(first, _)| *first == title).expect("a row with this title");
+        let (_, steps) = procedures(MANUAL_PAGE)
+            .find(|(first, _)| *first == title)
+            .expect("a row with this title");
         Self(
             steps
                 .split('`')
@@ -46,30 +47,30 @@ impl Row {
 
     /// The next command, with values for its words in capitals.
     fn next(&mut self, values: &[(&str, &str)]) -> Vec<String> {
-        let word = |word: &'static str| {
-            let value = values.iter().find(|(name, _)| *name == word).map(|(_, value)| *value);
+        let argument = |argument: &'static str| {
+            let value = values.iter().find(|(name, _)| *name == argument).map(|(_, value)| *value);
             assert!(
-                value.is_some() || !word.bytes().all(|byte| byte.is_ascii_uppercase()),
-                "no value for {word}"
+                value.is_some() || !argument.bytes().all(|byte| byte.is_ascii_uppercase()),
+                "no value for {argument}"
             );
-            value.unwrap_or(word).to_owned()
+            value.unwrap_or(argument).to_owned()
         };
-        self.0.pop_front().expect("one more command in the row").split(' ').map(word).collect()
+        self.0.pop_front().expect("one more command in the row").split(' ').map(argument).collect()
     }
 
     /// Types the next command for a server, until it succeeds: an election may be under way. Returns its output.
-    fn succeed(&mut self, at: &Server, values: &[(&str, &str)]) -> String {
-        let (words, mut output) = (self.next(values), None);
-        eventually(&words.join(" "), || {
-            let typed: &Output = output.insert(type_at(at, &words));
-            eprint!("{}", text(&typed.stderr));
-            typed.status.success()
+    fn run_until_success(&mut self, server: &Server, values: &[(&str, &str)]) -> String {
+        let (arguments, mut output) = (self.next(values), None);
+        eventually(&arguments.join(" "), || {
+            let attempt: &Output = output.insert(run_against(server, &arguments));
+            eprint!("{}", text(&attempt.stderr));
+            attempt.status.success()
         });
         text(&output.expect("an output").stdout)
     }
 
     /// Types the next command, which needs no server.
-    fn offline(&mut self, values: &[(&str, &str)]) {
+    fn run_offline(&mut self, values: &[(&str, &str)]) {
         let mut command = kvstore(&[]);
         command.args(self.next(values));
         expect_exit(&run(command, b""), 0);
@@ -80,10 +81,10 @@ impl Row {
         cluster.servers[node] = None;
         fs::remove_dir_all(cluster.nodes.data(node)).expect("removable");
         cluster.start(node);
-        let (other, url) = (cluster.at((node + 1) % 3), cluster.url(node));
-        let lost = id_in(&self.succeed(other, &[]), &url);
-        self.succeed(other, &[("ID", &lost), ("URL", &url)]);
-        cluster.assert_whole();
+        let (other, url) = (cluster.server((node + 1) % 3), cluster.url(node));
+        let lost = find_node_id(&self.run_until_success(other, &[]), &url);
+        self.run_until_success(other, &[("ID", &lost), ("URL", &url)]);
+        cluster.assert_healthy();
     }
 }
 
@@ -97,12 +98,12 @@ impl Drop for Row {
     }
 }
 
-fn type_at(server: &Server, words: &[String]) -> Output {
-    server.client(&words.iter().map(String::as_str).collect::<Vec<_>>(), b"")
+fn run_against(server: &Server, arguments: &[String]) -> Output {
+    server.client(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), b"")
 }
 
 /// The id in the line of a status that has this URL.
-fn id_in(status: &str, url: &str) -> String {
+fn find_node_id(status: &str, url: &str) -> String {
     let line = status.lines().find(|line| line.split('\t').nth(1) == Some(url));
     line.and_then(|line| line.split('\t').next()).expect("a node with this URL").to_owned()
 }
@@ -123,11 +124,11 @@ impl Cluster {
         let cluster =
             Self { servers: ALL.map(|node| Some(nodes.start_with(node, &ALL, arguments))), nodes };
         cluster.put(0, "k");
-        cluster.assert_whole();
+        cluster.assert_healthy();
         cluster
     }
 
-    fn at(&self, node: usize) -> &Server {
+    fn server(&self, node: usize) -> &Server {
         self.servers[node].as_ref().expect("a running node")
     }
 
@@ -149,31 +150,33 @@ impl Cluster {
     }
 
     fn put(&self, node: usize, key: &str) {
-        eventually("a write", || self.at(node).client(&["put", key, "v"], b"").status.success());
+        eventually("a write", || {
+            self.server(node).client(&["put", key, "v"], b"").status.success()
+        });
     }
 
     fn leader(&self) -> usize {
-        let leads = |node: &usize| {
-            self.at(*node).http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200")
+        let is_leader = |node: &usize| {
+            self.server(*node).http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200")
         };
         let mut leader = None;
         eventually("a leader", || {
-            leader = ALL.into_iter().find(leads);
+            leader = ALL.into_iter().find(is_leader);
             leader.is_some()
         });
         leader.expect("a leader")
     }
 
     /// Three voting members, each of which serves the entry. `--check` would also fail for a busy disk.
-    fn assert_whole(&self) {
+    fn assert_healthy(&self) {
         for node in ALL {
             eventually("three voting members", || {
-                let status = text(&self.at(node).client(&["cluster", "status"], b"").stdout);
+                let status = text(&self.server(node).client(&["cluster", "status"], b"").stdout);
                 eprint!("{status}");
                 status.lines().count() == 3 && !status.contains("\tlearner\t")
             });
             eventually("the entry", || {
-                text(&self.at(node).client(&["get", "k"], b"").stdout) == "v"
+                text(&self.server(node).client(&["get", "k"], b"").stdout) == "v"
             });
         }
     }
@@ -182,7 +185,7 @@ impl Cluster {
 #[test]
 fn each_row_has_a_test() {
     let tests = include_str!("runbook.rs");
-    let rest = PAGE.split_once("\n## Recover from failures\n").expect("the section").1;
+    let rest = MANUAL_PAGE.split_once("\n## Recover from failures\n").expect("the section").1;
     let failures = rest.split("\n## ").next().unwrap_or_default();
     assert_eq!(procedures(failures).count(), 6);
     for (title, _) in procedures(failures) {
@@ -196,7 +199,7 @@ fn a_lost_machine_is_replaced() {
 }
 
 #[test]
-fn a_node_without_its_log_refuses_to_start_and_is_replaced() {
+fn node_without_its_log_fails_to_start_and_is_replaced() {
     let mut cluster = Cluster::new(&[]);
     cluster.stop(1);
     fs::remove_dir_all(cluster.nodes.data(1).join("raft")).expect("removable");
@@ -205,7 +208,7 @@ fn a_node_without_its_log_refuses_to_start_and_is_replaced() {
 }
 
 #[test]
-fn a_node_that_was_put_back_is_refused_and_replaced() {
+fn rolled_back_node_is_rejected_and_replaced() {
     let (mut cluster, images) = (Cluster::new(&[]), TempDir::new().expect("a directory"));
     let copy = |from: &Path, to: &Path| {
         assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success())
@@ -222,95 +225,105 @@ fn a_node_that_was_put_back_is_refused_and_replaced() {
         fs::remove_dir_all(&data).expect("removable");
         copy(&image, &data);
         cluster.start(node);
-        let is_refused = || cluster.at(node).http_get("/kv-store/v1/health/").contains("went back");
+        let is_rejected =
+            || cluster.server(node).http_get("/kv-store/v1/health/").contains("went back");
         eventually("it is refused, or serves", || {
-            is_refused() || cluster.at(node).client(&["get", "later"], b"").status.success()
+            is_rejected() || cluster.server(node).client(&["get", "later"], b"").status.success()
         });
-        is_refused()
+        is_rejected()
     });
-    assert!(cluster.at(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
+    assert!(cluster.server(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
     Row::of("Replace a failed node").replace(&mut cluster, node);
 }
 
 #[test]
-fn without_a_majority_stale_reads_go_on_until_it_is_back() {
+fn stale_reads_continue_during_temporary_quorum_loss() {
     let (mut cluster, mut row) =
         (Cluster::new(&[]), Row::of("Recover from a temporary loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     eventually("the node is not ready", || {
-        cluster.at(0).http_get("/readyz").starts_with("HTTP/1.1 503")
+        cluster.server(0).http_get("/readyz").starts_with("HTTP/1.1 503")
     });
     assert!(
-        cluster.at(0).http_get("/kv-store/v1/kv/k/?consistency=stale").starts_with("HTTP/1.1 200")
+        cluster
+            .server(0)
+            .http_get("/kv-store/v1/kv/k/?consistency=stale")
+            .starts_with("HTTP/1.1 200")
     );
-    expect_exit(&cluster.at(0).client(&["put", "refused", "v"], b""), 2);
+    expect_exit(&cluster.server(0).client(&["put", "refused", "v"], b""), 2);
     cluster.start(1);
     cluster.put(0, "again");
     cluster.start(2);
-    row.succeed(cluster.at(0), &[]);
+    row.run_until_success(cluster.server(0), &[]);
 }
 
 #[test]
-fn a_majority_that_is_lost_for_good_is_recovered_from_one_node() {
+fn permanent_quorum_loss_is_recovered_from_one_node() {
     let (mut cluster, mut row) =
         (Cluster::new(&[]), Row::of("Recover from a permanent loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     let health: Value =
-        serde_json::from_slice(&type_at(cluster.at(0), &row.next(&[])).stdout).expect("JSON");
+        serde_json::from_slice(&run_against(cluster.server(0), &row.next(&[])).stdout)
+            .expect("JSON");
     assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
     cluster.stop(0);
-    row.offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
+    row.run_offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
     cluster.start(0);
     cluster.put(0, "alone");
     (1..3).for_each(|node| fs::remove_dir_all(cluster.nodes.data(node)).expect("removable"));
     for node in 1..3 {
         cluster.start(node);
     }
-    cluster.assert_whole();
+    cluster.assert_healthy();
 }
 
 #[test]
-fn a_cluster_is_made_from_a_backup() {
+fn cluster_is_bootstrapped_from_a_backup() {
     let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from the loss of all nodes"));
     let backups = TempDir::new().expect("a directory");
     let backup = backups.path().join("backup");
     eventually("a backup", || {
-        cluster.at(1).client(&["backup", utf8(&backup)], b"").status.success()
+        cluster.server(1).client(&["backup", utf8(&backup)], b"").status.success()
     });
     cluster = Cluster { servers: Default::default(), nodes: Nodes::new(3) };
     let (data, url) = (cluster.nodes.data(0), cluster.url(0));
     let values = [("SOURCE", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
-    row.offline(&values);
-    row.offline(&values);
+    row.run_offline(&values);
+    row.run_offline(&values);
     ALL.into_iter().for_each(|node| cluster.start(node));
-    cluster.assert_whole();
+    cluster.assert_healthy();
 }
 
 #[test]
 fn a_node_moves_to_a_new_address_with_its_data() {
     let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Change the address of a node"));
-    let id =
-        id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(2));
+    let id = find_node_id(
+        &text(&cluster.server(0).client(&["cluster", "status"], b"").stdout),
+        &cluster.url(2),
+    );
     cluster.stop(2);
     fs::rename(cluster.nodes.data(2), cluster.nodes.data(3)).expect("movable");
     cluster.servers[2] = Some(cluster.nodes.start(3, &[0, 1, 3]));
     cluster.put(2, "before the command");
-    row.succeed(cluster.at(0), &[("URL", &cluster.url(3))]);
-    cluster.assert_whole();
+    row.run_until_success(cluster.server(0), &[("URL", &cluster.url(3))]);
+    cluster.assert_healthy();
     assert_eq!(
-        id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(3)),
+        find_node_id(
+            &text(&cluster.server(0).client(&["cluster", "status"], b"").stdout),
+            &cluster.url(3)
+        ),
         id
     );
 }
 
 #[test]
-fn the_secret_is_changed_while_all_nodes_stay_together() {
+fn cluster_secret_is_rotated_without_losing_members() {
     let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
     let (mut cluster, mut row) =
         (Cluster::new(&["--cluster-secret", old]), Row::of("Rotate the shared secret"));
     let (check, (_, steps)) = (
         row.next(&[]),
-        procedures(PAGE).find(|(title, _)| title.contains("secret")).expect("the row"),
+        procedures(MANUAL_PAGE).find(|(title, _)| title.contains("secret")).expect("the row"),
     );
     let rounds: Vec<_> =
         steps.split('`').filter(|code| code.starts_with("--cluster-secret")).collect();
@@ -320,47 +333,52 @@ fn the_secret_is_changed_while_all_nodes_stay_together() {
         for node in ALL {
             cluster.restart(node, &flags.split(' ').collect::<Vec<_>>());
             cluster.put(node, "during");
-            eventually("all are sound", || type_at(cluster.at(node), &check).status.success());
+            eventually("all are sound", || {
+                run_against(cluster.server(node), &check).status.success()
+            });
         }
     }
 }
 
 #[test]
-fn the_lead_is_taken_from_a_sick_leader() {
+fn leadership_is_transferred_away_from_an_unhealthy_leader() {
     let (cluster, mut row) = (Cluster::new(&[]), Row::of("Move leadership from an unhealthy node"));
-    let sound = (cluster.leader() + 1) % 3;
-    let id = id_in(&row.succeed(cluster.at(sound), &[]), &cluster.url(sound));
-    let words = row.next(&[("ID", &id)]);
+    let healthy = (cluster.leader() + 1) % 3;
+    let id =
+        find_node_id(&row.run_until_success(cluster.server(healthy), &[]), &cluster.url(healthy));
+    let arguments = row.next(&[("ID", &id)]);
     eventually("the chosen node leads", || {
-        type_at(cluster.at(sound), &words).status.success() && cluster.leader() == sound
+        run_against(cluster.server(healthy), &arguments).status.success()
+            && cluster.leader() == healthy
     });
 }
 
 /// A floor above the size of the disk stands in for a full one. `make torture-cluster` fills real disks.
 #[test]
-fn writes_go_on_beside_a_node_with_a_full_disk() {
+fn writes_continue_when_one_node_has_a_full_disk() {
     let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Free a full disk"));
     let full = cluster.leader();
     cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
     ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
     let status = row.next(&[]);
     eventually("the status names the full disk", || {
-        let listed = text(&type_at(cluster.at((full + 1) % 3), &status).stdout);
+        let listed = text(&run_against(cluster.server((full + 1) % 3), &status).stdout);
         listed.lines().any(|line| line.contains(&cluster.url(full)) && line.contains("disk"))
     });
     cluster.start(full);
-    cluster.assert_whole();
+    cluster.assert_healthy();
 }
 
 #[test]
-fn backups_go_on_without_a_node_where_all_make_them() {
+fn scheduled_backups_on_all_nodes_survive_the_loss_of_one() {
     let (backups, mut row) = (TempDir::new().expect("a directory"), Row::of("Schedule backups"));
     let serve = row.next(&[("DIR", utf8(backups.path()))]);
     let flags = serve.iter().skip(1).map(String::as_str).chain(["--backup-every", "1"]);
     let mut cluster = Cluster::new(&flags.collect::<Vec<_>>());
     cluster.servers[0] = None;
-    let made = |node| cluster.at(node).said().matches("a backup was made and found sound").count();
-    for (node, before) in [(1, made(1)), (2, made(2))] {
-        eventually("two more backups", || made(node) > before + 1);
+    let backup_count =
+        |node| cluster.server(node).log().matches("a backup was made and found sound").count();
+    for (node, before) in [(1, backup_count(1)), (2, backup_count(2))] {
+        eventually("two more backups", || backup_count(node) > before + 1);
     }
 }

@@ -19,7 +19,7 @@ const MEMORY_MIB: u64 = 64;
 
 /// Whether a PUT is acknowledged in time.
 pub(crate) fn put(address: &str, key: &str, value: &[u8], limit: Duration) -> bool {
-    let answer = TcpStream::connect(address).and_then(|mut stream| {
+    let response = TcpStream::connect(address).and_then(|mut stream| {
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(limit))?;
         let headers = "Host: localhost\r\nConnection: close\r\nPrefer: return=minimal\r\nContent-Type: application/octet-stream";
@@ -28,7 +28,7 @@ pub(crate) fn put(address: &str, key: &str, value: &[u8], limit: Duration) -> bo
         let mut status = [0; 10];
         stream.read_exact(&mut status).map(|()| status)
     });
-    answer.is_ok_and(|status| &status == b"HTTP/1.1 2")
+    response.is_ok_and(|status| &status == b"HTTP/1.1 2")
 }
 
 pub(crate) fn log_mib(data: &Path) -> u64 {
@@ -60,7 +60,7 @@ impl Cluster {
         let start = |node: usize| {
             let mut command = nodes.command(node, &NODES);
             command.args(["--memory-mb", &MEMORY_MIB.to_string(), "--changes-kept-mb", "0"]);
-            command.env("LD_PRELOAD", &library).env("TORTURE_TRIGGER", trigger(&nodes, node));
+            command.env("LD_PRELOAD", &library).env("TORTURE_TRIGGER", trigger_file(&nodes, node));
             Server::start_command(command)
         };
         let cluster = Self { running: NODES.map(start).into(), nodes };
@@ -86,20 +86,20 @@ impl Cluster {
     }
 }
 
-fn trigger(nodes: &Nodes, node: usize) -> PathBuf {
+fn trigger_file(nodes: &Nodes, node: usize) -> PathBuf {
     nodes.data(node).with_extension("trigger")
 }
 
 /// The follower held back its answer over a link that was alive, and the leader kept its log for that call until its own disk was full.
 #[test]
-fn a_follower_that_cannot_write_does_not_hold_the_log_of_its_leader() {
+fn stalled_follower_does_not_make_the_leader_retain_its_log() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
-    fs::write(trigger(&cluster.nodes, follower), "stall").expect("writable");
+    fs::write(trigger_file(&cluster.nodes, follower), "stall").expect("writable");
     (0..96).for_each(|_| cluster.write(leader, "ballast", &vec![0; 1 << 20]));
     eventually("the leader deletes its first file", || log_mib(&cluster.nodes.data(leader)) < 64);
-    fs::remove_file(trigger(&cluster.nodes, follower)).expect("removable");
+    fs::remove_file(trigger_file(&cluster.nodes, follower)).expect("removable");
     cluster.write(leader, "last", b"there");
     eventually("the follower catches up", || {
         cluster.running[follower].http_get("/kv-store/v1/kv/last/").starts_with("HTTP/1.1 200 ")
@@ -108,16 +108,19 @@ fn a_follower_that_cannot_write_does_not_hold_the_log_of_its_leader() {
 
 /// The others committed, and its memory grew by all that was written.
 #[test]
-fn a_leader_whose_sync_stands_still_keeps_to_its_memory() {
+fn leader_with_stalled_sync_stays_within_its_memory_budget() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
-    fs::write(trigger(&cluster.nodes, leader), "stall").expect("writable");
+    fs::write(trigger_file(&cluster.nodes, leader), "stall").expect("writable");
     // Writes end at the limit, or go on at another leader.
     let (address, value) = (cluster.nodes.address(leader), vec![0; 1 << 20]);
-    let taken =
+    let accepted =
         (0..256).take_while(|_| put(&address, "ballast", &value, Duration::from_secs(3))).count();
     let peak_mib = cluster.running[leader].memory_kib("VmHWM:") >> 10;
-    assert!(peak_mib <= MEMORY_MIB + 128, "{peak_mib} MiB of memory after {taken} MiB of writes");
-    fs::remove_file(trigger(&cluster.nodes, leader)).expect("removable");
+    assert!(
+        peak_mib <= MEMORY_MIB + 128,
+        "{peak_mib} MiB of memory after {accepted} MiB of writes"
+    );
+    fs::remove_file(trigger_file(&cluster.nodes, leader)).expect("removable");
     cluster.write(leader, "last", b"1");
 }

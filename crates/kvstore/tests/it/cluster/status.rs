@@ -7,7 +7,7 @@ use crate::support::{
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-pub(crate) fn wait_until_sound(server: &Server) {
+pub(crate) fn wait_until_healthy(server: &Server) {
     let mut listed = String::new();
     let waited = kvstore_testkit::wait_until(
         "all nodes are sound",
@@ -21,24 +21,24 @@ pub(crate) fn wait_until_sound(server: &Server) {
     assert!(waited.is_ok(), "not all nodes are sound:\n{listed}");
 }
 
-fn hand_lead_to(server: &Server, address: &str) {
+fn transfer_leadership(server: &Server, address: &str) {
     eventually("the lead moves", || {
         server.client(&["cluster", "lead", address], b"").status.success()
     });
 }
 
 #[test]
-fn status_health_and_metrics_say_what_is_wrong() {
+fn status_health_and_metrics_report_node_failures() {
     let nodes = Nodes::new(3);
     let [first, second, third] = ALL.map(|node| nodes.start(node, &ALL));
-    wait_until_sound(&first);
-    hand_lead_to(&second, &nodes.address(0));
-    let shows = |lines: &[&str]| {
+    wait_until_healthy(&first);
+    transfer_leadership(&second, &nodes.address(0));
+    let wait_for_metrics = |lines: &[&str]| {
         eventually(&format!("{lines:?}"), || {
             lines.iter().all(|line| first.http_get("/metrics").contains(line))
         })
     };
-    shows(&[
+    wait_for_metrics(&[
         "kvstore_cluster_is_leader 1",
         "kvstore_cluster_nodes_to_spare 1",
         "kvstore_cluster_voters 3",
@@ -55,7 +55,7 @@ fn status_health_and_metrics_say_what_is_wrong() {
     assert!(!third.stop().contains("raft stopped"));
     // The check passed for three more seconds, in which a rolling restart stopped the next node.
     expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
-    shows(&[
+    wait_for_metrics(&[
         &format!("kvstore_cluster_node_reachable{{node=\"http://{}\"}} 0", nodes.address(2)),
         "kvstore_cluster_nodes_to_spare 0",
     ]);
@@ -76,7 +76,7 @@ fn status_health_and_metrics_say_what_is_wrong() {
 
     // The survivor was still "leader 0 0", with exit code 0.
     drop(second);
-    shows(&["kvstore_cluster_has_leader 0"]);
+    wait_for_metrics(&["kvstore_cluster_has_leader 0"]);
     let status = first.client(&["cluster", "status"], b"");
     expect_exit(&status, 1);
     assert!(
@@ -90,7 +90,7 @@ fn status_health_and_metrics_say_what_is_wrong() {
 }
 
 #[test]
-fn a_short_secret_begins_no_cluster_off_loopback() {
+fn cluster_init_rejects_a_short_secret_on_a_non_loopback_address() {
     let nodes = Nodes::new(1);
     Server::start(&nodes.data(0), &[]).stop();
     let init = |secret: &str| {
@@ -109,8 +109,8 @@ fn a_short_secret_begins_no_cluster_off_loopback() {
             .env("KVSTORE_TOKEN", "a-token-that-is-long-enough");
         run(command, b"")
     };
-    let refused = init("a");
-    expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("fewer than 16 bytes"), "{}", text(&refused.stderr));
+    let rejected = init("a");
+    expect_exit(&rejected, 2);
+    assert!(text(&rejected.stderr).contains("fewer than 16 bytes"), "{}", text(&rejected.stderr));
     expect_exit(&init("0123456789abcdef"), 0);
 }

@@ -6,11 +6,11 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use kvstore_testkit::{Authority, Prometheus, free_port};
+use kvstore_testkit::{Prometheus, TestCa, free_port};
 use tempfile::TempDir;
 
 use crate::{
-    docs::prometheus::{examples, is_of_a_cluster_with_tls, json, series},
+    docs::prometheus::{examples, is_cluster_or_tls_series, json, series},
     support::{
         cluster_nodes::Nodes,
         running::{Server, eventually, kvstore, run, text},
@@ -22,7 +22,7 @@ const TOKEN: &str = "the-first-token";
 struct TlsCluster {
     servers: Vec<Server>,
     nodes: Nodes,
-    authority: Authority,
+    authority: TestCa,
     dir: TempDir,
 }
 
@@ -31,17 +31,17 @@ impl TlsCluster {
     fn start(names: [&str; 3]) -> Self {
         let (nodes, authority, dir) = (
             Nodes::new(3),
-            Authority::new().expect("an authority"),
+            TestCa::new().expect("an authority"),
             TempDir::new().expect("a directory"),
         );
         fs::copy(authority.file(), dir.path().join("ca.pem")).expect("a copy");
         let urls = [0, 1, 2].map(|node| format!("https://{}", nodes.address(node))).join(",");
         let start = |(node, name): (usize, &str)| {
-            let folder = dir.path().join(node.to_string());
-            fs::create_dir(&folder).expect("a directory");
+            let node_dir = dir.path().join(node.to_string());
+            fs::create_dir(&node_dir).expect("a directory");
             let (certificate, key) = authority
                 .issue(&[name, "127.0.0.1"])
-                .and_then(|issued| issued.write_to(&folder))
+                .and_then(|issued| issued.write_to(&node_dir))
                 .expect("a certificate");
             let mut command = nodes.command(node, &[]);
             command
@@ -59,10 +59,10 @@ impl TlsCluster {
     }
 
     /// A file of the example, for these nodes and with its files in this directory.
-    fn example(&self, name: &str, folder: &str) -> String {
+    fn example(&self, name: &str, config_dir: &str) -> String {
         let example =
             fs::read_to_string(examples().join("cluster").join(name)).expect("the example");
-        let example = example.replace(folder, &self.dir.path().to_string_lossy());
+        let example = example.replace(config_dir, &self.dir.path().to_string_lossy());
         (0..3).fold(example, |example, node| {
             let address = format!("n{}:8000", node + 1);
             assert!(example.contains(&address), "{name} does not name {address}");
@@ -70,7 +70,7 @@ impl TlsCluster {
         })
     }
 
-    fn ask(&self, url: &str, arguments: &[&str]) -> Output {
+    fn run_client(&self, url: &str, arguments: &[&str]) -> Output {
         let mut command = kvstore(arguments);
         command
             .env("KVSTORE_URL", url)
@@ -91,7 +91,7 @@ impl Drop for Haproxy {
 }
 
 #[test]
-fn haproxy_speaks_tls_to_both_sides_and_leaves_out_a_node_with_a_foreign_certificate() {
+fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
     let mut cluster = TlsCluster::start(["n1", "n2", "stranger"]);
     let front = cluster.authority.issue(&["127.0.0.1"]).expect("a certificate");
     fs::write(cluster.path("front.pem"), front.certificate + &front.key).expect("writable");
@@ -107,7 +107,7 @@ fn haproxy_speaks_tls_to_both_sides_and_leaves_out_a_node_with_a_foreign_certifi
 
     let url = format!("https://{address}");
     eventually("a write through the proxy", || {
-        cluster.ask(&url, &["put", "k", "v"]).status.success()
+        cluster.run_client(&url, &["put", "k", "v"]).status.success()
     });
     eventually("the third node is out for its certificate", || {
         let log = fs::read_to_string(cluster.path("haproxy.log")).expect("readable");
@@ -115,7 +115,7 @@ fn haproxy_speaks_tls_to_both_sides_and_leaves_out_a_node_with_a_foreign_certifi
     });
     drop(cluster.servers.remove(0));
     eventually("a read through the proxy, without the first node", || {
-        text(&cluster.ask(&url, &["get", "k"]).stdout) == "v"
+        text(&cluster.run_client(&url, &["get", "k"]).stdout) == "v"
     });
 }
 
@@ -124,29 +124,29 @@ fn prometheus_scrapes_over_tls_and_sees_a_node_without_a_leader() {
     let mut cluster = TlsCluster::start(["n1", "n2", "n3"]);
     let mut names = (0..).map(|attempt| format!("prometheus-{attempt}"));
     eventually("a token for the metrics", || {
-        let made = cluster.ask(
+        let created = cluster.run_client(
             &cluster.servers[0].url,
             &["token", "create", &names.next().expect("a name"), "--rights", "metrics"],
         );
-        fs::write(cluster.path("metrics-token"), made.stdout).expect("writable");
-        made.status.success()
+        fs::write(cluster.path("metrics-token"), created.stdout).expect("writable");
+        created.status.success()
     });
     let alerts = examples().join("prometheus/alerts.yml");
     let configuration =
         cluster.example("prometheus-tls.yml", "/etc/prometheus").replace("15s", "1s");
     let prometheus = Prometheus::start(&configuration, &alerts).expect("Prometheus starts");
-    let finds = |query: &str| {
+    let has_results = |query: &str| {
         let found = json(&prometheus.query(query).expect("an answer"));
         found["data"]["result"].as_array().is_some_and(|found| !found.is_empty())
     };
     let rules = fs::read_to_string(&alerts).expect("the alerts");
-    let names = series(&rules).filter(|name| is_of_a_cluster_with_tls(name));
+    let names = series(&rules).filter(|name| is_cluster_or_tls_series(name));
     for query in names.chain([
         "sum(up) == 3",
         "sum(kvstore_cluster_is_leader) == 1",
         "min(kvstore_cluster_nodes_to_spare) == 1",
     ]) {
-        eventually(query, || finds(query));
+        eventually(query, || has_results(query));
     }
 
     cluster.servers.truncate(1);
@@ -155,6 +155,6 @@ fn prometheus_scrapes_over_tls_and_sees_a_node_without_a_leader() {
         format!("alertname=\"KvstoreNoLeader\",instance=\"{survivor}\""),
         "alertname=\"KvstoreNoNodeToSpare\"".to_owned(),
     ] {
-        eventually(&alert, || finds(&format!("ALERTS{{{alert}}}")));
+        eventually(&alert, || has_results(&format!("ALERTS{{{alert}}}")));
     }
 }

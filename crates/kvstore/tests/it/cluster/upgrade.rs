@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, process::Command};
 
 use crate::{
-    cluster::status::wait_until_sound,
+    cluster::status::wait_until_healthy,
     support::{
         cluster_nodes::Nodes,
         running::{Server, eventually, expect_exit},
@@ -14,14 +14,14 @@ const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
 #[ignore = "needs the binary of an earlier commit: make test-upgrade"]
-fn an_upgrade_goes_node_by_node_with_either_version_leading() {
+fn rolling_upgrade_works_with_either_version_as_leader() {
     let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
         .expect("KVSTORE_TEST_EARLIER_BINARY names the earlier binary");
     let nodes = Nodes::new(3);
     let start_earlier = |node| {
         let mut command = Command::new(&earlier);
         command.env_clear();
-        Server::start_command(nodes.command_of(command, node, &ALL))
+        Server::start_command(nodes.command_with_binary(command, node, &ALL))
     };
     let mut written = BTreeSet::new();
     // Each node takes writes, and then has all that were acknowledged.
@@ -42,7 +42,7 @@ fn an_upgrade_goes_node_by_node_with_either_version_leading() {
         running.remove(upgraded).stop();
         exercise(&running);
         running.insert(upgraded, nodes.start(upgraded, &ALL));
-        wait_until_sound(&running[upgraded]);
+        wait_until_healthy(&running[upgraded]);
         // A leader that stops hands over, so each mix is led by several of its nodes.
         for node in ALL {
             running.remove(node).stop();

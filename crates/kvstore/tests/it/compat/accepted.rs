@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::kept;
+use super::fixture_path;
 
 /// Reasons, each with its differences.
 fn accepted() -> Vec<(String, Vec<String>)> {
-    let text = std::fs::read_to_string(kept("accepted.txt")).expect("the accepted differences");
+    let text =
+        std::fs::read_to_string(fixture_path("accepted.txt")).expect("the accepted differences");
     let mut reasons: Vec<(String, Vec<String>)> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         match line.strip_prefix("  ") {
@@ -24,13 +25,13 @@ fn accepted() -> Vec<(String, Vec<String>)> {
 
 /// Asserts that the differences found with a record are those that are accepted for it.
 #[track_caller]
-pub(super) fn only_accepted(record: &str, found: &[String]) {
+pub(super) fn assert_only_accepted_differences(recording: &str, found: &[String]) {
     let accepted = accepted();
     let accepted: BTreeSet<&str> = accepted
         .iter()
         .flat_map(|(_, lines)| lines)
         .map(String::as_str)
-        .filter(|line| line.starts_with(record))
+        .filter(|line| line.starts_with(recording))
         .collect();
     let found: BTreeSet<&str> = found.iter().map(String::as_str).collect();
     let new: Vec<_> = found.difference(&accepted).map(|line| format!("  {line}")).collect();
@@ -49,12 +50,12 @@ pub(super) fn only_accepted(record: &str, found: &[String]) {
 }
 
 #[test]
-fn accepted_differences_have_a_reason_and_a_record() {
+fn accepted_differences_have_a_reason_and_a_recording() {
     for (reason, differences) in accepted() {
         assert!(!differences.is_empty(), "no difference stands below this reason: {reason}");
         for difference in differences {
-            let record = difference.split(':').next().expect("a first part");
-            assert!(kept(record).is_file(), "there is no such record: {difference}");
+            let recording = difference.split(':').next().expect("a first part");
+            assert!(fixture_path(recording).is_file(), "there is no such record: {difference}");
         }
     }
 }

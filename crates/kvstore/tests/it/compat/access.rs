@@ -6,28 +6,28 @@ use kvstore_types::Timestamp;
 use tempfile::TempDir;
 
 use super::{
-    FIRST_TOKEN, archive,
-    at_that_time::AtThatTime,
-    kept,
-    requests::are_answered_as,
-    stored::{embedded, sets},
+    ROOT_TOKEN, archive, fixture_path,
+    frozen_clock_server::FrozenClockServer,
+    requests::assert_responses_match,
+    stored::{data_sets, embedded},
 };
 
 #[test]
-fn tokens_and_links_of_earlier_versions_keep_their_rights() {
-    for set in sets("access-") {
-        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
-        archive::unpack(&folder.join("stopped.tar.zst"), dir.path());
-        let time: jiff::Timestamp = fs::read_to_string(folder.join("time.txt"))
+fn old_tokens_and_signed_urls_keep_their_permissions() {
+    for set in data_sets("access-") {
+        let (set_dir, dir) =
+            (fixture_path("stored").join(&set), TempDir::new().expect("a directory"));
+        archive::unpack(&set_dir.join("stopped.tar.zst"), dir.path());
+        let time: jiff::Timestamp = fs::read_to_string(set_dir.join("time.txt"))
             .expect("a file")
             .trim()
             .parse()
             .expect("a time");
         let now = Timestamp::from_micros(time.as_microsecond()).plus_seconds(60);
-        let server = AtThatTime::serve_with(Some(FIRST_TOKEN), now, |clock| async {
+        let server = FrozenClockServer::serve_with_token(Some(ROOT_TOKEN), now, |clock| async {
             embedded(&dir.path().join("stopped"), clock).expect("a store")
         });
-        are_answered_as(&format!("stored/{set}/requests.ndjson"), &server.url);
+        assert_responses_match(&format!("stored/{set}/requests.ndjson"), &server.url);
         server.stop();
     }
 }

@@ -29,11 +29,9 @@ pub(super) fn unpack(path: &Path, parent: &Path) {
 }
 
 /// Packs a folder under its name.
-pub(super) fn pack(folder: &Path, path: &Path) {
+pub(super) fn pack(dir: &Path, path: &Path) {
     let mut archive = tar::Builder::new(Vec::new());
     archive.mode(tar::HeaderMode::Deterministic);
-    archive
-        .append_dir_all(folder.file_name().expect("a name"), folder)
-        .expect("files that can be read");
+    archive.append_dir_all(dir.file_name().expect("a name"), dir).expect("files that can be read");
     write(path, &archive.into_inner().expect("an archive"));
 }

@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{
-    archive, kept,
-    requests::are_answered_as,
-    stored::{embedded, serve_whole, sets},
+    archive, fixture_path,
+    requests::assert_responses_match,
+    stored::{data_sets, embedded, serve_and_assert_intact},
 };
 use crate::support::running::{DEADLINE, expect_exit, kvstore, run};
 
@@ -35,12 +35,12 @@ const PIPE_BYTES: usize = 1 << 16;
 fn unpack(set: &Path, name: &str, parent: &TempDir) -> PathBuf {
     archive::unpack(&set.join(format!("{name}.tar.zst")), parent.path());
     let data = parent.path().join(name);
-    succeeds(&["check"], &data);
+    assert_succeeds(&["check"], &data);
     data
 }
 
 #[track_caller]
-fn succeeds(arguments: &[&str], directory: &Path) {
+fn assert_succeeds(arguments: &[&str], directory: &Path) {
     let mut command = kvstore(arguments);
     command.arg(directory);
     expect_exit(&run(command, b""), 0);
@@ -71,7 +71,7 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
             nodes: urls.clone(),
             secret: String::new(),
             secret_also: None,
-            objection: None,
+            bootstrap_blocker: None,
             listener_problem: None,
             connect: Arc::clone(&connect),
         };
@@ -93,16 +93,18 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
 }
 
 #[test]
-fn clusters_of_all_formats_open_whole_and_keep_their_cursors() {
-    for set in sets("cluster-") {
-        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
-        let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&folder, name, &dir));
+fn clusters_of_all_formats_keep_their_data_and_cursors() {
+    for set in data_sets("cluster-") {
+        let (set_dir, dir) =
+            (fixture_path("stored").join(&set), TempDir::new().expect("a directory"));
+        let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&set_dir, name, &dir));
         let mut others = Vec::new();
-        let server = serve_whole(&set, &folder.join("entries.ndjson"), |clock| async {
-            others = open(&folder, &directories, clock).await;
-            others.pop().expect("the third node")
-        });
-        are_answered_as(&format!("stored/{set}/changes.ndjson"), &server.url);
+        let server =
+            serve_and_assert_intact(&set, &set_dir.join("entries.ndjson"), |clock| async {
+                others = open(&set_dir, &directories, clock).await;
+                others.pop().expect("the third node")
+            });
+        assert_responses_match(&format!("stored/{set}/changes.ndjson"), &server.url);
         server.stop();
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         others
@@ -112,27 +114,28 @@ fn clusters_of_all_formats_open_whole_and_keep_their_cursors() {
 }
 
 #[test]
-fn one_node_or_a_backup_of_such_a_cluster_has_all_its_data() {
-    for set in sets("cluster-") {
-        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
+fn old_cluster_is_recoverable_from_one_node_or_a_backup() {
+    for set in data_sets("cluster-") {
+        let (set_dir, dir) =
+            (fixture_path("stored").join(&set), TempDir::new().expect("a directory"));
         let (entries, survivor) =
-            (folder.join("entries.ndjson"), [unpack(&folder, "node-0", &dir)]);
-        succeeds(&["cluster", "recover", "--data-dir"], &survivor[0]);
-        serve_whole(&set, &entries, |clock| async {
-            open(&folder, &survivor, clock).await.remove(0)
+            (set_dir.join("entries.ndjson"), [unpack(&set_dir, "node-0", &dir)]);
+        assert_succeeds(&["cluster", "recover", "--data-dir"], &survivor[0]);
+        serve_and_assert_intact(&set, &entries, |clock| async {
+            open(&set_dir, &survivor, clock).await.remove(0)
         })
         .stop();
         if set.ends_with("stopped") {
             let restored = dir.path().join("restored");
-            succeeds(
+            assert_succeeds(
                 &[
                     "restore",
-                    unpack(&folder, "backup", &dir).to_str().expect("UTF-8"),
+                    unpack(&set_dir, "backup", &dir).to_str().expect("UTF-8"),
                     "--data-dir",
                 ],
                 &restored,
             );
-            serve_whole(&set, &entries, |clock| async {
+            serve_and_assert_intact(&set, &entries, |clock| async {
                 embedded(&restored, clock).expect("a store")
             })
             .stop();

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use crate::docs::readme::normal;
+use crate::docs::readme::normalized;
 
 /// Numbers that are measured, or count the writes before.
-const VARYING: &[&str] = &[
+const VARYING_FIELDS: &[&str] = &[
     "applied_revision",
     "bytes",
     "disk_free_bytes",
@@ -17,56 +17,61 @@ const VARYING: &[&str] = &[
 ];
 
 /// Adds what is gone from a JSON value, or is another, each with its path.
-pub(super) fn json(path: &str, was: &Value, now: &Value, found: &mut Vec<String>) {
-    match (was, now) {
-        (Value::String(was), Value::String(now)) if normal(was) == normal(now) => {}
-        (Value::String(was), Value::String(now))
-            if before_secret(was).is_some_and(|was| Some(was) == before_secret(now)) => {}
-        (Value::Object(was), Value::Object(now)) => {
-            for (name, was) in was {
+pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) {
+    match (recorded, current) {
+        (Value::String(recorded), Value::String(current))
+            if normalized(recorded) == normalized(current) => {}
+        (Value::String(recorded), Value::String(current))
+            if prefix_before_secret(recorded)
+                .is_some_and(|recorded| Some(recorded) == prefix_before_secret(current)) => {}
+        (Value::Object(recorded), Value::Object(current)) => {
+            for (name, recorded) in recorded {
                 let path = format!("{path}/{name}");
-                match now.get(name) {
+                match current.get(name) {
                     // A sentence for people; programs have `type`, `status` and the pointers (RFC 9457).
                     Some(Value::String(_)) if name == "detail" => {}
-                    Some(Value::Number(_)) if was.is_number() && VARYING.contains(&&**name) => {}
-                    Some(now) => json(&path, was, now, found),
+                    Some(Value::Number(_))
+                        if recorded.is_number() && VARYING_FIELDS.contains(&&**name) => {}
+                    Some(current) => diff_json(&path, recorded, current, found),
                     None => found.push(format!("{path} is gone")),
                 }
             }
         }
         // A list of things with names may get more of them, in another order.
-        (Value::Array(was), Value::Array(now))
-            if let Some(names) = names(was).filter(|names| !names.is_empty()) =>
+        (Value::Array(recorded), Value::Array(current))
+            if let Some(names) = names(recorded).filter(|names| !names.is_empty()) =>
         {
-            let now = self::names(now).unwrap_or_default();
-            for (name, was) in names {
+            let current = self::names(current).unwrap_or_default();
+            for (name, recorded) in names {
                 let path = format!("{path}[{name}]");
-                match now.iter().find(|(known, _)| *known == name) {
-                    Some((_, now)) => json(&path, was, now, found),
+                match current.iter().find(|(known, _)| *known == name) {
+                    Some((_, current)) => diff_json(&path, recorded, current, found),
                     None => found.push(format!("{path} is gone")),
                 }
             }
         }
-        (Value::Array(was), Value::Array(now)) if was.len() == now.len() => {
-            for (at, (was, now)) in was.iter().zip(now).enumerate() {
-                json(&format!("{path}/{at}"), was, now, found);
+        (Value::Array(recorded), Value::Array(current)) if recorded.len() == current.len() => {
+            for (index, (recorded, current)) in recorded.iter().zip(current).enumerate() {
+                diff_json(&format!("{path}/{index}"), recorded, current, found);
             }
         }
-        (Value::Array(was), Value::Array(now)) => {
-            found.push(format!("{path} had {} elements, has {}", was.len(), now.len()))
+        (Value::Array(recorded), Value::Array(current)) => {
+            found.push(format!("{path} had {} elements, has {}", recorded.len(), current.len()))
         }
-        _ if was == now => {}
+        _ if recorded == current => {}
         _ => found.push(format!(
             "{path} was {}, is {}",
-            shown(&was.to_string()),
-            shown(&now.to_string())
+            abbreviate(&recorded.to_string()),
+            abbreviate(&current.to_string())
         )),
     }
 }
 
 /// The part of a token or a signed link that is the same in every run.
-fn before_secret(text: &str) -> Option<&str> {
-    ["kvt_", "?link=", "&link="].iter().find_map(|mark| text.get(..text.find(mark)? + mark.len()))
+fn prefix_before_secret(text: &str) -> Option<&str> {
+    ["kvt_", "?link=", "&link="]
+        .iter()
+        .find_map(|marker| text.get(..text.find(marker)? + marker.len()))
 }
 
 /// The elements of a list by their names, if all have one.
@@ -77,7 +82,7 @@ fn names(list: &[Value]) -> Option<Vec<(&str, &Value)>> {
 }
 
 /// The beginning of a text, on one line.
-pub(super) fn shown(text: &str) -> String {
+pub(super) fn abbreviate(text: &str) -> String {
     let text = text.replace('\n', "⏎");
     match text.char_indices().nth(80) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -86,18 +91,18 @@ pub(super) fn shown(text: &str) -> String {
 }
 
 #[test]
-fn an_answer_may_grow_and_not_shrink() {
-    let differences = |was: &str, now: &str| {
+fn response_may_gain_fields_but_not_lose_them() {
+    let differences = |recorded: &str, current: &str| {
         let mut found = Vec::new();
-        json(
+        diff_json(
             "",
-            &serde_json::from_str(was).expect("JSON"),
-            &serde_json::from_str(now).expect("JSON"),
+            &serde_json::from_str(recorded).expect("JSON"),
+            &serde_json::from_str(current).expect("JSON"),
             &mut found,
         );
         found
     };
-    for (was, now) in [
+    for (recorded, current) in [
         (r#"{"a":1}"#, r#"{"b":[],"a":1}"#),
         (
             r#"{"at":"<time>","latency_ms":1}"#,
@@ -105,15 +110,15 @@ fn an_answer_may_grow_and_not_shrink() {
         ),
         (r#"[{"name":"a"}]"#, r#"[{"name":"b"},{"name":"a","more":1}]"#),
     ] {
-        assert_eq!(differences(was, now), Vec::<String>::new(), "{was} to {now}");
+        assert_eq!(differences(recorded, current), Vec::<String>::new(), "{recorded} to {current}");
     }
-    for (was, now, difference) in [
+    for (recorded, current, difference) in [
         (r#"{"a":{"b":1}}"#, r#"{"a":{}}"#, "/a/b is gone"),
         (r#"{"a":1}"#, r#"{"a":"1"}"#, "/a was 1, is \"1\""),
         (r#"{"a":null}"#, r#"{"a":0}"#, "/a was null, is 0"),
         ("[1]", "[1,2]", " had 1 elements, has 2"),
         (r#"[{"name":"a"}]"#, r#"[{"name":"b"}]"#, "[a] is gone"),
     ] {
-        assert_eq!(differences(was, now), [difference], "{was} to {now}");
+        assert_eq!(differences(recorded, current), [difference], "{recorded} to {current}");
     }
 }

@@ -13,21 +13,22 @@ type Entry = BTreeMap<String, Box<RawValue>>;
 
 /// All entries of a server.
 pub(super) fn exported(url: &str) -> Vec<Entry> {
-    let mut entries = parsed(&expect_exit(
+    let mut entries = parse_entries(&expect_exit(
         &run(kvstore(&["export", "-", "--with-metadata", "--url", url]), b""),
         0,
     ));
     for value in entries.iter_mut().filter_map(|entry| entry.get_mut("value")) {
         let text = value.get();
         if text.len() > VALUE_BYTES_MAX {
-            let sum = format!("\"{} bytes, BLAKE3 {}\"", text.len(), blake3::hash(text.as_bytes()));
-            *value = RawValue::from_string(sum).expect("a string");
+            let checksum =
+                format!("\"{} bytes, BLAKE3 {}\"", text.len(), blake3::hash(text.as_bytes()));
+            *value = RawValue::from_string(checksum).expect("a string");
         }
     }
     entries
 }
 
-pub(super) fn parsed(lines: &str) -> Vec<Entry> {
+pub(super) fn parse_entries(lines: &str) -> Vec<Entry> {
     lines.lines().map(|line| serde_json::from_str(line).expect("an entry")).collect()
 }
 
@@ -43,20 +44,24 @@ pub(super) fn last_write(entries: &[Entry]) -> jiff::Timestamp {
 
 /// Asserts that all entries are there as they were, and no others. They may have more members.
 #[track_caller]
-pub(super) fn assert_whole(set: &str, were: &[Entry], are: &[Entry]) {
+pub(super) fn assert_entries_unchanged(
+    set: &str,
+    expected_entries: &[Entry],
+    actual_entries: &[Entry],
+) {
     let key = |entry: &Entry| entry.get("key").expect("a key").get().to_owned();
     assert_eq!(
-        are.iter().map(key).collect::<Vec<_>>(),
-        were.iter().map(key).collect::<Vec<_>>(),
+        actual_entries.iter().map(key).collect::<Vec<_>>(),
+        expected_entries.iter().map(key).collect::<Vec<_>>(),
         "the keys of {set}"
     );
-    for (was, is) in were.iter().zip(are) {
-        for (name, was) in was {
+    for (expected, actual) in expected_entries.iter().zip(actual_entries) {
+        for (name, expected) in expected {
             assert_eq!(
-                is.get(name).map(|is| is.get()),
-                Some(was.get()),
+                actual.get(name).map(|actual| actual.get()),
+                Some(expected.get()),
                 "{name} of {} in {set}",
-                key(is)
+                key(actual)
             );
         }
     }

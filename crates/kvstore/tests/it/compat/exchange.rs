@@ -9,7 +9,7 @@ use std::{
 use crate::support::running::DEADLINE;
 
 /// An answer, its headers in lower case.
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) status: u16,
     pub(super) headers: BTreeMap<String, String>,
     pub(super) body: Vec<u8>,
@@ -21,52 +21,56 @@ pub(super) fn send(
     line: &str,
     headers: &BTreeMap<String, String>,
     body: Option<&[u8]>,
-) -> Answer {
-    let mut head = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
+) -> RawResponse {
+    let mut header_block = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.contains_key("Host") {
-        head.push_str("Host: localhost\r\n");
+        header_block.push_str("Host: localhost\r\n");
     }
     for (name, value) in headers {
-        head.push_str(&format!("{name}: {value}\r\n"));
+        header_block.push_str(&format!("{name}: {value}\r\n"));
     }
     if body.is_some() || ["PUT ", "POST ", "PATCH "].iter().any(|method| line.starts_with(method)) {
-        head.push_str(&format!("Content-Length: {}\r\n", body.unwrap_or_default().len()));
+        header_block.push_str(&format!("Content-Length: {}\r\n", body.unwrap_or_default().len()));
     }
-    head.push_str("\r\n");
+    header_block.push_str("\r\n");
     let mut stream =
         TcpStream::connect(url.trim_start_matches("http://")).expect("the server listens");
     stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
     // The server may answer and close before it has taken everything.
-    let _ = stream.write_all(&[head.as_bytes(), body.unwrap_or_default()].concat());
-    let mut answer = Vec::new();
-    let end = stream.read_to_end(&mut answer);
-    let (head, rest) = cut(&answer, b"\r\n\r\n")
-        .ok_or_else(|| format!("{line:.200} was not answered: {end:?}"))
+    let _ = stream.write_all(&[header_block.as_bytes(), body.unwrap_or_default()].concat());
+    let mut response = Vec::new();
+    let read_result = stream.read_to_end(&mut response);
+    let (header_block, rest) = split_once(&response, b"\r\n\r\n")
+        .ok_or_else(|| format!("{line:.200} was not answered: {read_result:?}"))
         .expect("an answer");
-    parse(&String::from_utf8_lossy(head), rest)
+    parse(&String::from_utf8_lossy(header_block), rest)
 }
 
 /// What comes before a mark and after it.
-fn cut<'a>(bytes: &'a [u8], mark: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let at = bytes.windows(mark.len()).position(|part| part == mark)?;
-    Some((bytes.get(..at)?, bytes.get(at + mark.len()..)?))
+fn split_once<'a>(bytes: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let index = bytes.windows(separator.len()).position(|part| part == separator)?;
+    Some((bytes.get(..index)?, bytes.get(index + separator.len()..)?))
 }
 
-fn parse(head: &str, rest: &[u8]) -> Answer {
-    let mut lines = head.lines();
+fn parse(header_block: &str, rest: &[u8]) -> RawResponse {
+    let mut lines = header_block.lines();
     let status =
         lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect("a status");
     let headers = lines.filter_map(|line| line.split_once(':'));
     let headers: BTreeMap<_, _> =
         headers.map(|(name, value)| (name.to_lowercase(), value.trim().to_owned())).collect();
     let is_chunked = headers.get("transfer-encoding").is_some_and(|encoding| encoding == "chunked");
-    Answer { status, body: if is_chunked { unchunked(rest) } else { rest.to_vec() }, headers }
+    RawResponse {
+        status,
+        body: if is_chunked { decode_chunked(rest) } else { rest.to_vec() },
+        headers,
+    }
 }
 
-fn unchunked(mut rest: &[u8]) -> Vec<u8> {
+fn decode_chunked(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
-        let (size, after) = cut(rest, b"\r\n").expect("the size of a chunk");
+        let (size, after) = split_once(rest, b"\r\n").expect("the size of a chunk");
         let size = std::str::from_utf8(size)
             .ok()
             .and_then(|size| usize::from_str_radix(size, 16).ok())

@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    FIRST_TOKEN, archive,
+    ROOT_TOKEN, archive,
     entries::{exported, to_lines},
     exchange::send,
-    kept,
-    requests::{ask_all, repeats},
+    fixture_path,
+    requests::{idempotent_requests, send_all},
 };
 use crate::{
-    archive::{Site, caught_up},
+    archive::{ArchiveFixture, wait_until_archived},
     support::{
         cluster_nodes::Nodes,
         running::{Server, eventually, expect_exit, kvstore, run, text},
@@ -25,7 +25,7 @@ use crate::{
 
 /// Writes data of every kind, and waits until what was to expire has done so.
 fn seed(server: &Server) {
-    ask_all("stored/seed.ndjson", &server.url);
+    send_all("stored/seed.ndjson", &server.url);
     eventually("an entry expires", || {
         server.http_get("/kv-store/v1/kv/ttl%2Fshort/").contains(" 404 ")
     });
@@ -37,9 +37,10 @@ fn save_entries(server: &Server, path: &Path) {
 
 /// The folder of a new set, with the requests that will be repeated.
 fn new_set(name: &str) -> std::path::PathBuf {
-    let set = kept("stored").join(name);
+    let set = fixture_path("stored").join(name);
     fs::create_dir(&set).expect("a set is made once and never changed");
-    fs::write(set.join("repeats.ndjson"), repeats("stored/seed.ndjson")).expect("a file");
+    fs::write(set.join("repeats.ndjson"), idempotent_requests("stored/seed.ndjson"))
+        .expect("a file");
     set
 }
 
@@ -54,10 +55,10 @@ fn keep_a_data_directory_and_a_backup() {
         seed(&server);
         save_entries(&server, &set.join(format!("{name}.ndjson")));
         if name == "stopped" {
-            let copy = dir.path().join("backup");
-            expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
+            let backup_dir = dir.path().join("backup");
+            expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
             server.stop();
-            archive::pack(&copy, &set.join("backup.tar.zst"));
+            archive::pack(&backup_dir, &set.join("backup.tar.zst"));
         } else {
             server.signal(Signal::KILL);
             server.wait();
@@ -68,10 +69,10 @@ fn keep_a_data_directory_and_a_backup() {
 
 /// Packs a data directory without RocksDB's own messages.
 fn pack_data(data: &Path, path: &Path) {
-    let inside = |folder: &Path| {
-        fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path())
+    let children = |dir: &Path| {
+        fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path())
     };
-    for file in inside(data).filter(|path| path.is_dir()).flat_map(|folder| inside(&folder)) {
+    for file in children(data).filter(|path| path.is_dir()).flat_map(|dir| children(&dir)) {
         if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("LOG")) {
             fs::remove_file(file).expect("removable");
         }
@@ -80,20 +81,26 @@ fn pack_data(data: &Path, path: &Path) {
 }
 
 /// A member of the JSON answer to a request with this token.
-fn answered(server: &Server, token: &str, line: &str, body: Option<Value>, member: &str) -> String {
+fn request_field(
+    server: &Server,
+    token: &str,
+    line: &str,
+    body: Option<Value>,
+    field: &str,
+) -> String {
     let headers = [
         ("Authorization".into(), format!("Bearer {token}")),
         ("Content-Type".into(), "application/json".into()),
     ]
     .into();
-    let answer = send(
+    let response = send(
         &server.url,
         line,
         &headers,
         body.map(|body| body.to_string()).as_ref().map(String::as_bytes),
     );
-    let answer: Value = serde_json::from_slice(&answer.body).expect("JSON");
-    answer.get(member).and_then(Value::as_str).ok_or(&answer).expect("the member").to_owned()
+    let response: Value = serde_json::from_slice(&response.body).expect("JSON");
+    response.get(field).and_then(Value::as_str).ok_or(&response).expect("the member").to_owned()
 }
 
 #[test]
@@ -104,7 +111,7 @@ fn keep_a_cluster() {
         let nodes = Nodes::new(3);
         if name == "killed" {
             Server::start(&nodes.data(0), &[]).stop();
-            nodes.offline("init", 0, 0);
+            nodes.run_offline("init", 0, 0);
         }
         let mut running = Vec::from(ALL.map(|node| nodes.start(node, &ALL)));
         let followers = |node: &Server| {
@@ -123,16 +130,20 @@ fn keep_a_cluster() {
         if name == "killed" {
             running.pop();
         }
-        let cursor = answered(&running[0], "", "GET /kv-store/v1/changes/", None, "next_cursor");
+        let cursor =
+            request_field(&running[0], "", "GET /kv-store/v1/changes/", None, "next_cursor");
         let changes =
             json!({ "request": format!("GET /kv-store/v1/changes/?prefix=text&cursor={cursor}") });
         fs::write(set.join("changes.ndjson"), format!("{changes}\n")).expect("a file");
         seed(&running[0]);
         save_entries(&running[0], &set.join("entries.ndjson"));
         if name == "stopped" {
-            let copy = nodes.data(0).with_file_name("backup");
-            expect_exit(&running[0].client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
-            archive::pack(&copy, &set.join("backup.tar.zst"));
+            let backup_dir = nodes.data(0).with_file_name("backup");
+            expect_exit(
+                &running[0].client(&["backup", backup_dir.to_str().expect("UTF-8")], b""),
+                0,
+            );
+            archive::pack(&backup_dir, &set.join("backup.tar.zst"));
             running.drain(..).for_each(|node| drop(node.stop()));
         }
         drop(running);
@@ -152,65 +163,65 @@ fn keep_a_cluster() {
 #[ignore = "makes files in the tree"]
 fn keep_an_archive() {
     let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
-    let (site, nodes) = (Site::new(), Nodes::new(3));
-    let place = site.place();
+    let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
+    let location = fixture.location();
     let put = |server: &Server, key: &str| {
         eventually("it is stored", || server.client(&["put", key], &[b'v'; 5_000]).status.success())
     };
     let server = Server::start(&nodes.data(0), &[]);
     put(&server, "in the first snapshot");
     server.stop();
-    let server = Server::start(&nodes.data(0), &["--archive", &place]);
-    caught_up(&server);
+    let server = Server::start(&nodes.data(0), &["--archive", &location]);
+    wait_until_archived(&server);
     seed(&server);
     save_entries(&server, &set.join("single.ndjson"));
     server.stop();
-    let spans = expect_exit(&run(kvstore(&["check", &place, "-o", "json"]), b""), 0);
+    let spans = expect_exit(&run(kvstore(&["check", &location, "-o", "json"]), b""), 0);
     let spans: Value = serde_json::from_str(&spans).expect("JSON");
     fs::write(
         set.join("single.txt"),
         format!("{}\n", spans.pointer("/restorable/0/to").and_then(Value::as_str).expect("a time")),
     )
     .expect("a file");
-    nodes.offline("init", 0, 0);
+    nodes.run_offline("init", 0, 0);
     for key in ["of the first term", "of the second term"] {
         let server =
-            nodes.start_with(0, &[0, 1, 2], &["--archive", &place, "--archive-every", "1"]);
+            nodes.start_with(0, &[0, 1, 2], &["--archive", &location, "--archive-every", "1"]);
         put(&server, key);
-        caught_up(&server);
+        wait_until_archived(&server);
         save_entries(&server, &set.join("cluster.ndjson"));
         server.stop();
     }
-    archive::pack(Path::new(&place), &set.join("place.tar.zst"));
+    archive::pack(Path::new(&location), &set.join("place.tar.zst"));
 }
 
 #[test]
 #[ignore = "makes files in the tree"]
 fn keep_tokens_and_links() {
-    let set = kept("stored").join(format!("access-{}", env!("CARGO_PKG_VERSION")));
+    let set = fixture_path("stored").join(format!("access-{}", env!("CARGO_PKG_VERSION")));
     fs::create_dir(&set).expect("a set is made once and never changed");
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("stopped");
-    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
-    let time = answered(
+    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    let time = request_field(
         &server,
-        FIRST_TOKEN,
+        ROOT_TOKEN,
         "PUT /kv-store/v1/kv/todo:1/",
         Some(json!({ "value": "milk" })),
         "updated_at",
     );
-    let made = [
+    let tokens = [
         json!({ "name": "reader", "rights": ["read"] }),
         json!({ "name": "app", "rights": ["read", "write"], "prefixes": ["todo:", "é/"], "ttl": 86_400, "requests_per_second": 100 }),
         json!({ "name": "revoked", "rights": ["read", "admin"] }),
     ];
-    let made = made.map(|token| {
-        answered(&server, FIRST_TOKEN, "POST /kv-store/v1/tokens/", Some(token), "token")
+    let tokens = tokens.map(|token| {
+        request_field(&server, ROOT_TOKEN, "POST /kv-store/v1/tokens/", Some(token), "token")
     });
     let mut requests = Vec::new();
-    for token in made.iter().map(String::as_str).chain([FIRST_TOKEN]) {
+    for token in tokens.iter().map(String::as_str).chain([ROOT_TOKEN]) {
         for path in ["/kv-store/v1/kv/todo:1/", "/kv-store/v1/kv/todo:1/?raw=true"] {
-            let link = answered(
+            let link = request_field(
                 &server,
                 token,
                 "POST /kv-store/v1/links/",
@@ -227,7 +238,7 @@ fn keep_tokens_and_links() {
             );
         }
     }
-    let headers = [("Authorization".into(), format!("Bearer {FIRST_TOKEN}"))].into();
+    let headers = [("Authorization".into(), format!("Bearer {ROOT_TOKEN}"))].into();
     assert_eq!(
         send(&server.url, "DELETE /kv-store/v1/tokens/revoked/", &headers, None).status,
         204

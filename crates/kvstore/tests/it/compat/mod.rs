@@ -8,12 +8,12 @@
 mod accepted;
 mod access;
 mod archive;
-mod at_that_time;
 mod cluster;
 mod commands;
 mod difference;
 mod entries;
 mod exchange;
+mod frozen_clock_server;
 mod keep;
 mod recording;
 mod requests;
@@ -22,9 +22,9 @@ mod stored;
 use std::path::PathBuf;
 
 /// `KVSTORE_TOKEN` of the servers whose records and sets have tokens.
-const FIRST_TOKEN: &str = "the-first-token-of-kept-records";
+const ROOT_TOKEN: &str = "the-first-token-of-kept-records";
 
 /// What was kept.
-fn kept(name: &str) -> PathBuf {
+fn fixture_path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(name)
 }

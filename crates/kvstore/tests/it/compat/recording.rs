@@ -3,48 +3,51 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{accepted::only_accepted, kept};
+use super::{accepted::assert_only_accepted_differences, fixture_path};
 
 /// The variable that asks for the answers of lines that have none.
 const RECORD: &str = "RECORD";
 
 /// A line of a record.
-pub(super) trait Line: Serialize + DeserializeOwned {
+pub(super) trait RecordedLine: Serialize + DeserializeOwned {
     /// Whether the answer was recorded.
-    fn is_answered(&self) -> bool;
+    fn has_response(&self) -> bool;
     /// What is missing in today's answer, or is another.
-    fn differences(&self, now: &Self) -> Vec<String>;
+    fn differences(&self, current: &Self) -> Vec<String>;
 }
 
 /// Asks all of a record again, in order, and asserts that nothing is missing that isn't accepted.
 #[track_caller]
-pub(super) fn compare<L: Line>(record: &str, mut ask: impl FnMut(&L) -> L) {
-    let path = kept(record);
+pub(super) fn compare<L: RecordedLine>(recording: &str, mut replay: impl FnMut(&L) -> L) {
+    let path = fixture_path(recording);
     let text = std::fs::read_to_string(&path).expect("a record");
-    let records = std::env::var_os(RECORD).is_some();
+    let is_recording = std::env::var_os(RECORD).is_some();
     let (mut lines, mut found) = (Vec::new(), Vec::new());
-    for (at, line) in text.lines().enumerate() {
-        let place = format!("{record}:{}", at + 1);
-        let was: L = serde_json::from_str(line)
-            .map_err(|error| format!("{place}: {error}"))
+    for (index, line) in text.lines().enumerate() {
+        let location = format!("{recording}:{}", index + 1);
+        let recorded: L = serde_json::from_str(line)
+            .map_err(|error| format!("{location}: {error}"))
             .expect("a line of a record");
-        let now = ask(&was);
-        if was.is_answered() {
+        let current = replay(&recorded);
+        if recorded.has_response() {
             found.extend(
-                was.differences(&now).iter().map(|difference| format!("{place}: {difference}")),
+                recorded
+                    .differences(&current)
+                    .iter()
+                    .map(|difference| format!("{location}: {difference}")),
             );
             lines.push(line.to_owned());
         } else {
             assert!(
-                records,
-                "{place} has no answer yet; `{RECORD}=1 cargo test -p kvstore --test it compat` adds it"
+                is_recording,
+                "{location} has no answer yet; `{RECORD}=1 cargo test -p kvstore --test it compat` adds it"
             );
-            lines.push(serde_json::to_string(&now).expect("JSON"));
+            lines.push(serde_json::to_string(&current).expect("JSON"));
         }
     }
-    if records {
+    if is_recording {
         std::fs::write(&path, lines.join("\n") + "\n").expect("a record");
     }
-    assert!(!lines.is_empty(), "{record} is empty");
-    only_accepted(record, &found);
+    assert!(!lines.is_empty(), "{recording} is empty");
+    assert_only_accepted_differences(recording, &found);
 }

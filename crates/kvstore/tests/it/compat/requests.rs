@@ -8,27 +8,28 @@ use serde_json::{Value, value::RawValue};
 use tempfile::TempDir;
 
 use super::{
-    FIRST_TOKEN,
-    difference::{json, shown},
-    exchange::{Answer, send},
-    recording::{Line, compare},
+    ROOT_TOKEN,
+    difference::{abbreviate, diff_json},
+    exchange::{RawResponse, send},
+    recording::{RecordedLine, compare},
 };
 use crate::support::running::{Server, eventually, text};
 
 /// Headers that belong to the connection, and those that differ from run to run.
-const NOT_KEPT: &[&str] = &["connection", "content-length", "date", "transfer-encoding"];
-const VARYING: &[&str] = &["last-modified", "x-request-id"];
+const IGNORED_HEADERS: &[&str] = &["connection", "content-length", "date", "transfer-encoding"];
+const VARYING_HEADERS: &[&str] = &["last-modified", "x-request-id"];
 /// What was refused for its form may be taken. A condition that did not hold, an absent key or a missing token stays one.
-const NOT_UNDERSTOOD: &[u16] = &[400, 405, 413, 415, 431, 501];
+const UNSUPPORTED_STATUSES: &[u16] = &[400, 405, 413, 415, 431, 501];
 const UNKNOWN_PATH: &str = "urn:kvstore:problem:unknown-path";
 /// Stands for the value of a header that varies.
 const ANY: &str = "…";
 /// Paths whose answers programs read. Others are pages and documents for people: those may be worded anew.
-const READ_BY_PROGRAMS: &[&str] = &["/kv-store/v1/", "/livez", "/readyz", "/metrics", "⟪url⟫"];
+const MACHINE_READABLE_PATHS: &[&str] =
+    &["/kv-store/v1/", "/livez", "/readyz", "/metrics", "⟪url⟫"];
 /// An archive, whose form has tests of its own.
-const ARCHIVE: &str = "/kv-store/v1/backup/";
+const BACKUP_PATH: &str = "/kv-store/v1/backup/";
 /// In a path or a header, `⟪token⟫` is replaced by that member of the latest answer that had it.
-const CARRIED: [&str; 3] = ["next_cursor", "token", "url"];
+const CARRIED_FIELDS: [&str; 3] = ["next_cursor", "token", "url"];
 
 /// A request and its answer.
 #[derive(Serialize, Deserialize)]
@@ -40,19 +41,19 @@ struct Exchange {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     with: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    body: Option<Content>,
+    body: Option<RecordedBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<u16>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     headers: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    answer: Option<Content>,
+    answer: Option<RecordedBody>,
 }
 
 /// The bytes of a body. In a text, `⟪x×3⟫` stands for `xxx`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Content {
+enum RecordedBody {
     /// A document, byte for byte.
     Json(Box<RawValue>),
     Text(String),
@@ -61,17 +62,17 @@ enum Content {
     Metrics(Vec<String>),
 }
 
-impl Content {
+impl RecordedBody {
     fn bytes(&self) -> Vec<u8> {
         match self {
             Self::Json(json) => json.get().into(),
-            Self::Text(text) => expanded(text).into_owned().into_bytes(),
+            Self::Text(text) => expand_repetitions(text).into_owned().into_bytes(),
             Self::Base64(text) => BASE64_STANDARD.decode(text).expect("base64"),
             Self::Metrics(lines) => lines.join("\n").into_bytes(),
         }
     }
 
-    fn of(body: &[u8]) -> Option<Self> {
+    fn from_bytes(body: &[u8]) -> Option<Self> {
         let Ok(text) = std::str::from_utf8(body) else {
             return Some(Self::Base64(BASE64_STANDARD.encode(body)));
         };
@@ -89,11 +90,16 @@ impl Content {
 }
 
 /// A text with its repetitions written out.
-fn expanded(text: &str) -> Cow<'_, str> {
+fn expand_repetitions(text: &str) -> Cow<'_, str> {
     let Some((before, rest)) = text.split_once('⟪') else { return text.into() };
     let (repeated, after) = rest.split_once('⟫').expect("⟫ after ⟪");
     let (part, count) = repeated.rsplit_once('×').expect("a part, × and a number");
-    format!("{before}{}{}", part.repeat(count.parse().expect("a number")), expanded(after)).into()
+    format!(
+        "{before}{}{}",
+        part.repeat(count.parse().expect("a number")),
+        expand_repetitions(after)
+    )
+    .into()
 }
 
 /// The names and labels of all metrics, without buckets.
@@ -125,79 +131,92 @@ fn comparable(name: &str, value: &str) -> String {
 }
 
 impl Exchange {
-    fn answered(&self, answer: Answer) -> Self {
+    fn with_response(&self, response: RawResponse) -> Self {
         let path = self.request.split_once(' ').expect("a method and a path").1;
-        let is_read = READ_BY_PROGRAMS.iter().any(|begin| path.starts_with(begin))
-            && !path.starts_with(ARCHIVE);
-        let is_page = answer.status == 200 && !is_read;
-        let headers = answer.headers.into_iter().filter(|(name, _)| !NOT_KEPT.contains(&&**name));
+        let is_machine_readable =
+            MACHINE_READABLE_PATHS.iter().any(|prefix| path.starts_with(prefix))
+                && !path.starts_with(BACKUP_PATH);
+        let is_page = response.status == 200 && !is_machine_readable;
+        let headers =
+            response.headers.into_iter().filter(|(name, _)| !IGNORED_HEADERS.contains(&&**name));
         let headers = headers.map(|(name, value)| {
-            let varies = VARYING.contains(&&*name) || is_page && name == "etag";
+            let varies = VARYING_HEADERS.contains(&&*name) || is_page && name == "etag";
             (name, if varies { ANY.to_owned() } else { value })
         });
         let body = match path {
             _ if is_page => None,
-            "/metrics" if answer.status == 200 => {
-                Some(Content::Metrics(metrics(&text(&answer.body))))
+            "/metrics" if response.status == 200 => {
+                Some(RecordedBody::Metrics(metrics(&text(&response.body))))
             }
-            _ => Content::of(&answer.body),
+            _ => RecordedBody::from_bytes(&response.body),
         };
         let (request, with) = (self.request.clone(), self.with.clone());
         Self {
             request,
             with,
             body: self.body.clone(),
-            status: Some(answer.status),
+            status: Some(response.status),
             headers: headers.collect(),
             answer: body,
         }
     }
 }
 
-impl Line for Exchange {
-    fn is_answered(&self) -> bool {
+impl RecordedLine for Exchange {
+    fn has_response(&self) -> bool {
         self.status.is_some()
     }
 
-    fn differences(&self, now: &Self) -> Vec<String> {
-        let (was_status, now_status) =
-            (self.status.unwrap_or_default(), now.status.unwrap_or_default());
-        if was_status != now_status {
+    fn differences(&self, current: &Self) -> Vec<String> {
+        let (recorded_status, current_status) =
+            (self.status.unwrap_or_default(), current.status.unwrap_or_default());
+        if recorded_status != current_status {
             // What did not exist may have refusals of its own.
             let is_new =
-                was_status == 405
-                    || self.answer.as_ref().and_then(Content::json).is_some_and(|json| {
+                recorded_status == 405
+                    || self.answer.as_ref().and_then(RecordedBody::json).is_some_and(|json| {
                         json.get("type").is_some_and(|kind| kind == UNKNOWN_PATH)
                     });
-            let is_taken = NOT_UNDERSTOOD.contains(&was_status) && now_status < 300
-                || is_new && now_status < 500;
-            return if is_taken {
+            let is_compatible = UNSUPPORTED_STATUSES.contains(&recorded_status)
+                && current_status < 300
+                || is_new && current_status < 500;
+            return if is_compatible {
                 Vec::new()
             } else {
-                vec![format!("status {was_status}, is {now_status}")]
+                vec![format!("status {recorded_status}, is {current_status}")]
             };
         }
         let mut found = Vec::new();
-        for (name, was) in &self.headers {
-            match now.headers.get(name) {
-                Some(now) if was == ANY || comparable(name, now) == comparable(name, was) => {}
-                Some(now)
+        for (name, recorded) in &self.headers {
+            match current.headers.get(name) {
+                Some(current)
+                    if recorded == ANY
+                        || comparable(name, current) == comparable(name, recorded) => {}
+                Some(current)
                     if name == "allow"
-                        && was
+                        && recorded
                             .split(", ")
-                            .all(|method| now.split(", ").any(|allowed| allowed == method)) => {}
-                Some(now) => found.push(format!("{name}: {}, is {}", shown(was), shown(now))),
+                            .all(|method| current.split(", ").any(|allowed| allowed == method)) => {
+                }
+                Some(current) => found.push(format!(
+                    "{name}: {}, is {}",
+                    abbreviate(recorded),
+                    abbreviate(current)
+                )),
                 None => found.push(format!("{name} is gone")),
             }
         }
-        let Some(was) = &self.answer else { return found };
-        let Some(today) = &now.answer else {
+        let Some(recorded) = &self.answer else { return found };
+        let Some(current_body) = &current.answer else {
             return [found, vec!["the body is gone".into()]].concat();
         };
-        if let (Content::Metrics(was), Content::Metrics(today)) = (was, today) {
+        if let (RecordedBody::Metrics(recorded), RecordedBody::Metrics(current_body)) =
+            (recorded, current_body)
+        {
             found.extend(
-                was.iter()
-                    .filter(|line| !today.contains(line))
+                recorded
+                    .iter()
+                    .filter(|line| !current_body.contains(line))
                     .map(|line| format!("{line} is gone")),
             );
             return found;
@@ -206,15 +225,15 @@ impl Line for Exchange {
         let documents = if self.headers.contains_key("kv-version") {
             None
         } else {
-            was.json().zip(today.json())
+            recorded.json().zip(current_body.json())
         };
         match documents {
-            Some((was, today)) => json("", &was, &today, &mut found),
-            None if was.bytes() == today.bytes() => {}
+            Some((recorded, current_body)) => diff_json("", &recorded, &current_body, &mut found),
+            None if recorded.bytes() == current_body.bytes() => {}
             None => found.push(format!(
                 "the body was {}, is {}",
-                shown(&text(&was.bytes())),
-                shown(&text(&today.bytes()))
+                abbreviate(&text(&recorded.bytes())),
+                abbreviate(&text(&current_body.bytes()))
             )),
         }
         found
@@ -222,81 +241,85 @@ impl Line for Exchange {
 }
 
 /// Sends a request. `carried` has the latest values of the members in [`CARRIED`].
-fn ask(url: &str, kept: &Exchange, carried: &mut BTreeMap<&str, String>) -> Exchange {
-    let filled = |text: &str| {
+fn replay(url: &str, recorded: &Exchange, carried: &mut BTreeMap<&str, String>) -> Exchange {
+    let substitute = |text: &str| {
         let text = carried
             .iter()
             .fold(text.to_owned(), |text, (name, value)| text.replace(&format!("⟪{name}⟫"), value));
-        expanded(&text).into_owned()
+        expand_repetitions(&text).into_owned()
     };
-    let with = kept.with.iter().map(|(name, value)| (name.clone(), filled(value))).collect();
-    let now = kept.answered(send(
+    let with =
+        recorded.with.iter().map(|(name, value)| (name.clone(), substitute(value))).collect();
+    let current = recorded.with_response(send(
         url,
-        &filled(&kept.request),
+        &substitute(&recorded.request),
         &with,
-        kept.body.as_ref().map(Content::bytes).as_deref(),
+        recorded.body.as_ref().map(RecordedBody::bytes).as_deref(),
     ));
-    let answer = now.answer.as_ref().and_then(Content::json).unwrap_or_default();
+    let response = current.answer.as_ref().and_then(RecordedBody::json).unwrap_or_default();
     carried.extend(
-        CARRIED.into_iter().filter_map(|name| Some((name, answer.get(name)?.as_str()?.to_owned()))),
+        CARRIED_FIELDS
+            .into_iter()
+            .filter_map(|name| Some((name, response.get(name)?.as_str()?.to_owned()))),
     );
-    now
+    current
 }
 
 /// Sends all requests of a record to a server.
 #[track_caller]
-pub(super) fn are_answered_as(record: &str, url: &str) {
+pub(super) fn assert_responses_match(recording: &str, url: &str) {
     let mut carried = BTreeMap::new();
-    compare(record, |kept: &Exchange| ask(url, kept, &mut carried));
+    compare(recording, |recorded: &Exchange| replay(url, recorded, &mut carried));
 }
 
-fn exchanges(record: &str) -> Vec<Exchange> {
-    let text = std::fs::read_to_string(super::kept(record)).expect("a record");
+fn exchanges(recording: &str) -> Vec<Exchange> {
+    let text = std::fs::read_to_string(super::fixture_path(recording)).expect("a record");
     text.lines().map(|line| serde_json::from_str(line).expect("a request")).collect()
 }
 
 /// Sends requests that must succeed.
-pub(super) fn ask_all(record: &str, url: &str) {
-    for kept in exchanges(record) {
-        let status = ask(url, &kept, &mut BTreeMap::new()).status;
-        assert!(status.is_some_and(|status| status < 300), "{} got {status:?}", kept.request);
+pub(super) fn send_all(recording: &str, url: &str) {
+    for recorded in exchanges(recording) {
+        let status = replay(url, &recorded, &mut BTreeMap::new()).status;
+        assert!(status.is_some_and(|status| status < 300), "{} got {status:?}", recorded.request);
     }
 }
 
 /// The requests of a record that can be repeated, as a new record.
-pub(super) fn repeats(record: &str) -> String {
-    let repeatable =
-        exchanges(record).into_iter().filter(|kept| kept.with.contains_key("Idempotency-Key"));
-    repeatable.map(|kept| serde_json::to_string(&kept).expect("JSON") + "\n").collect()
+pub(super) fn idempotent_requests(recording: &str) -> String {
+    let repeatable = exchanges(recording)
+        .into_iter()
+        .filter(|recorded| recorded.with.contains_key("Idempotency-Key"));
+    repeatable.map(|recorded| serde_json::to_string(&recorded).expect("JSON") + "\n").collect()
 }
 
 /// Sends all requests of a record to a server of their own.
 #[track_caller]
-fn requests_are_answered_as(record: &str) {
+fn assert_responses_match_on_new_server(recording: &str) {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     eventually("the engine's gauges are set", || {
         server.http_get("/metrics").contains("kvstore_applied_revision")
     });
-    are_answered_as(record, &server.url);
+    assert_responses_match(recording, &server.url);
     server.stop();
 }
 
 #[test]
-fn requests_of_november_are_answered_as_then() {
-    requests_are_answered_as("requests/2026-11-28.ndjson");
+fn responses_match_the_november_recording() {
+    assert_responses_match_on_new_server("requests/2026-11-28.ndjson");
 }
 
 #[test]
-fn requests_of_december_are_answered_as_then() {
-    requests_are_answered_as("requests/2026-12-21.ndjson");
+fn responses_match_the_december_recording() {
+    assert_responses_match_on_new_server("requests/2026-12-21.ndjson");
 }
 
 #[test]
-fn requests_with_tokens_and_links_are_answered_as_then() {
+fn token_and_signed_url_responses_match_their_recording() {
     let dir = TempDir::new().expect("a directory");
     let server =
-        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
-    are_answered_as("requests/2026-12-22-access.ndjson", &server.url);
+        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    assert_responses_match("requests/2026-12-22-access.ndjson", &server.url);
     server.stop();
 }

@@ -22,21 +22,21 @@ use tempfile::TempDir;
 
 use super::{
     archive,
-    at_that_time::AtThatTime,
-    entries::{assert_whole, exported, last_write, parsed},
-    kept,
-    requests::are_answered_as,
+    entries::{assert_entries_unchanged, exported, last_write, parse_entries},
+    fixture_path,
+    frozen_clock_server::FrozenClockServer,
+    requests::assert_responses_match,
 };
 use crate::support::running::{expect_exit, kvstore, run};
 
 /// The first schema whose database was kept.
 const FIRST_SCHEMA: u32 = 2;
 /// After the last write. What was to expire at once has done so.
-const LATER_SECONDS: u64 = 3;
+const SECONDS_AFTER_LAST_WRITE: u64 = 3;
 
 /// The kept sets whose names begin so.
-pub(super) fn sets(kind: &str) -> Vec<String> {
-    let names = fs::read_dir(kept("stored"))
+pub(super) fn data_sets(kind: &str) -> Vec<String> {
+    let names = fs::read_dir(fixture_path("stored"))
         .expect("kept sets")
         .map(|entry| entry.expect("an entry").file_name());
     let mut names: Vec<_> = names
@@ -50,7 +50,7 @@ pub(super) fn sets(kind: &str) -> Vec<String> {
 
 /// The archives of a set.
 fn archives(set: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(kept("stored").join(set))
+    let files = fs::read_dir(fixture_path("stored").join(set))
         .expect("a set")
         .map(|entry| entry.expect("an entry").path());
     files.filter(|path| path.extension().is_some_and(|extension| extension == "zst")).collect()
@@ -62,34 +62,34 @@ pub(super) fn embedded(data_dir: &Path, clock: Arc<dyn Clock>) -> Result<Arc<dyn
 
 /// Asserts that a store has these entries, also after all repeats of its idempotent writes.
 #[track_caller]
-fn is_whole<O: Future<Output = Arc<dyn Store>>>(
+fn assert_intact<O: Future<Output = Arc<dyn Store>>>(
     set: &str,
     entries: &Path,
     open: impl FnOnce(Arc<dyn Clock>) -> O,
 ) {
-    serve_whole(set, entries, open).stop();
+    serve_and_assert_intact(set, entries, open).stop();
 }
 
 /// The same, and leaves the server running.
 #[track_caller]
-pub(super) fn serve_whole<O: Future<Output = Arc<dyn Store>>>(
+pub(super) fn serve_and_assert_intact<O: Future<Output = Arc<dyn Store>>>(
     set: &str,
     entries: &Path,
     open: impl FnOnce(Arc<dyn Clock>) -> O,
-) -> AtThatTime {
-    let were = parsed(&fs::read_to_string(entries).expect("the entries of the set"));
-    let now =
-        Timestamp::from_micros(last_write(&were).as_microsecond()).plus_seconds(LATER_SECONDS);
-    let server = AtThatTime::serve(now, open);
-    assert_whole(set, &were, &exported(&server.url));
-    are_answered_as(&format!("stored/{set}/repeats.ndjson"), &server.url);
-    assert_whole(set, &were, &exported(&server.url));
+) -> FrozenClockServer {
+    let expected = parse_entries(&fs::read_to_string(entries).expect("the entries of the set"));
+    let now = Timestamp::from_micros(last_write(&expected).as_microsecond())
+        .plus_seconds(SECONDS_AFTER_LAST_WRITE);
+    let server = FrozenClockServer::serve(now, open);
+    assert_entries_unchanged(set, &expected, &exported(&server.url));
+    assert_responses_match(&format!("stored/{set}/repeats.ndjson"), &server.url);
+    assert_entries_unchanged(set, &expected, &exported(&server.url));
     server
 }
 
 #[test]
-fn data_directories_and_backups_of_all_formats_open_whole() {
-    for set in sets("format-") {
+fn data_directories_and_backups_of_all_formats_open_intact() {
+    for set in data_sets("format-") {
         let archives = archives(&set);
         assert!(archives.len() >= 3, "{set} is not whole: {archives:?}");
         for archive in archives {
@@ -116,33 +116,35 @@ fn data_directories_and_backups_of_all_formats_open_whole() {
             } else {
                 format!("{name}.ndjson")
             });
-            is_whole(
-                &set,
-                &entries,
-                |clock| async move { embedded(&data, clock).expect("a store") },
-            );
+            assert_intact(&set, &entries, |clock| async move {
+                embedded(&data, clock).expect("a store")
+            });
         }
     }
 }
 
 #[test]
-fn archives_of_all_versions_restore_whole() {
-    for set in sets("archive-") {
-        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
-        archive::unpack(&folder.join("place.tar.zst"), dir.path());
+fn archives_of_all_versions_restore_intact() {
+    for set in data_sets("archive-") {
+        let (set_dir, dir) =
+            (fixture_path("stored").join(&set), TempDir::new().expect("a directory"));
+        archive::unpack(&set_dir.join("place.tar.zst"), dir.path());
         let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
         expect_exit(&run(kvstore(&["check", &path("place")]), b""), 0);
-        let earlier = fs::read_to_string(folder.join("single.txt")).expect("a time");
-        for (name, at) in [("cluster", &[][..]), ("single", &["--at", earlier.trim()])] {
+        let earlier = fs::read_to_string(set_dir.join("single.txt")).expect("a time");
+        for (name, restore_flags) in [("cluster", &[][..]), ("single", &["--at", earlier.trim()])] {
             let data = path(name);
             expect_exit(
                 &run(
-                    kvstore(&[&["restore", &path("place"), "--data-dir", &data], at].concat()),
+                    kvstore(
+                        &[&["restore", &path("place"), "--data-dir", &data], restore_flags]
+                            .concat(),
+                    ),
                     b"",
                 ),
                 0,
             );
-            is_whole(&set, &folder.join(format!("{name}.ndjson")), |clock| async move {
+            assert_intact(&set, &set_dir.join(format!("{name}.ndjson")), |clock| async move {
                 embedded(Path::new(&data), clock).expect("a store")
             });
         }
@@ -150,12 +152,12 @@ fn archives_of_all_versions_restore_whole() {
 }
 
 #[test]
-fn databases_of_all_schemas_open_whole() {
+fn databases_of_all_schemas_open_intact() {
     let postgres = Postgres::shared().expect("a cluster");
-    for set in sets("postgres-") {
-        let folder = kept("stored").join(&set);
+    for set in data_sets("postgres-") {
+        let set_dir = fixture_path("stored").join(&set);
         let url = postgres.database().expect("a database");
-        let dump = String::from_utf8(archive::read(&folder.join("dump.sql.zst"))).expect("SQL");
+        let dump = String::from_utf8(archive::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
         let file = TempDir::new().expect("a directory");
         let path = file.path().join("dump.sql");
         // An older psql does not know these.
@@ -169,7 +171,7 @@ fn databases_of_all_schemas_open_whole() {
             .arg("-f")
             .arg(&path);
         expect_exit(&run(psql, b""), 0);
-        is_whole(&set, &folder.join("entries.ndjson"), |clock| async move {
+        assert_intact(&set, &set_dir.join("entries.ndjson"), |clock| async move {
             let store = open_postgres_at(PostgresConfig::from_url(&url).expect("a URL"), clock)
                 .await
                 .expect("a store");
@@ -180,16 +182,18 @@ fn databases_of_all_schemas_open_whole() {
 
 /// What is stored in a format must open for as long as there are versions: that needs something that was stored in it.
 #[test]
-fn every_format_has_its_set() {
+fn every_format_has_a_data_set() {
     let migrations = fs::read_dir(
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../postgres/src/database/migrations"),
     )
     .expect("migrations");
     let newest = u32::try_from(migrations.count()).expect("a few");
     let formats = (1..=DATA_FORMAT).map(|format| format!("format-{format}"));
-    let wanted = formats.chain((FIRST_SCHEMA..=newest).map(|schema| format!("postgres-{schema}")));
-    let wanted = wanted.chain([format!("archive-{}", env!("CARGO_PKG_VERSION"))]);
-    let missing: Vec<_> = wanted.filter(|set| !kept("stored").join(set).is_dir()).collect();
+    let required =
+        formats.chain((FIRST_SCHEMA..=newest).map(|schema| format!("postgres-{schema}")));
+    let required = required.chain([format!("archive-{}", env!("CARGO_PKG_VERSION"))]);
+    let missing: Vec<_> =
+        required.filter(|set| !fixture_path("stored").join(set).is_dir()).collect();
     assert!(
         missing.is_empty(),
         "`cargo test -p kvstore --test it compat::keep -- --ignored` makes the set of a new format: {missing:?}"

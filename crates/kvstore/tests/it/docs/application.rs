@@ -6,7 +6,7 @@ use kvstore_testkit::free_port;
 use tempfile::TempDir;
 
 use crate::{
-    clients::libraries::Program,
+    clients::libraries::BackgroundProcess,
     support::{
         chromium::Browser,
         running::{Server, eventually, expect_exit, text},
@@ -14,25 +14,25 @@ use crate::{
 };
 
 #[test]
-fn the_application_logs_in_shows_changes_as_they_happen_and_works_on_pictures() {
+fn example_app_supports_login_live_updates_and_picture_jobs() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let port = free_port().expect("a port");
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/application");
+    let example_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/application");
     let _programs = ["server.js", "worker.js"].map(|name| {
         let mut command = Command::new("node");
         command
-            .arg(folder.join(name))
+            .arg(example_dir.join(name))
             .env("KVSTORE_URL", &server.url)
             .env("PORT", port.to_string());
-        Program::start(command)
+        BackgroundProcess::start(command)
     });
     eventually("the back end listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 
     let browser = Browser::start();
     browser.open(&format!("http://127.0.0.1:{port}/"));
-    browser.type_in("[name=name]", "ada");
-    browser.type_in("[name=password]", "secret");
+    browser.type_into("[name=name]", "ada");
+    browser.type_into("[name=password]", "secret");
     browser.click("#login button");
     eventually("a session", || {
         text(&server.client(&["list", "session:"], b"").stdout).contains("session:")
@@ -42,7 +42,7 @@ fn the_application_logs_in_shows_changes_as_they_happen_and_works_on_pictures() 
         "performance.getEntriesByType('navigation')[0].type === 'reload' && document.readyState === 'complete'",
     );
 
-    browser.type_in("[name=title]", "from the page");
+    browser.type_into("[name=title]", "from the page");
     browser.click("#add button");
     browser.wait("the to-do", "todos.textContent === 'from the page'");
     let put = [

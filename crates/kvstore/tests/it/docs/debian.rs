@@ -27,7 +27,7 @@ fn the_package_index_is_loaded_paged_and_read() {
         .env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"))
         .env("KVSTORE_URL", &server.url)
         .env_remove("KVSTORE_TOKEN");
-    let said = expect_exit(&run(command, b""), 0);
+    let output = expect_exit(&run(command, b""), 0);
 
     let stanzas = index
         .stdout
@@ -35,11 +35,11 @@ fn the_package_index_is_loaded_paged_and_read() {
         .filter(|line| line.starts_with(b"Package: "))
         .count();
     assert!(
-        said.contains(&format!("{stanzas} entries stored")),
-        "the index has {stanzas} stanzas, and the script said {said}"
+        output.contains(&format!("{stanzas} entries stored")),
+        "the index has {stanzas} stanzas, and the script said {output}"
     );
-    assert!(said.contains("Package: bash\n"), "the stanza of bash is missing: {said}");
-    let python: usize = said
+    assert!(output.contains("Package: bash\n"), "the stanza of bash is missing: {output}");
+    let python: usize = output
         .lines()
         .find_map(|line| line.strip_prefix("... ")?.strip_suffix(" in all")?.parse().ok())
         .expect("a count");

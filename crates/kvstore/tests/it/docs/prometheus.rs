@@ -12,14 +12,14 @@ use tempfile::TempDir;
 use crate::support::running::{Server, eventually, expect_exit, run, text};
 
 /// Names that break a rule of Prometheus and are kept for those who use them. A right one stands beside each.
-const KEPT: &[&str] = &["kvstore_engine_stall_microseconds_total"];
+const LEGACY_NAMES: &[&str] = &["kvstore_engine_stall_microseconds_total"];
 
 pub(crate) fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples")
 }
 
 /// The configuration of the example, faster, and for these servers.
-fn watching(servers: &[&Server]) -> Prometheus {
+fn start_prometheus(servers: &[&Server]) -> Prometheus {
     let example =
         std::fs::read_to_string(examples().join("prometheus/prometheus.yml")).expect("the example");
     let addresses: Vec<_> = servers
@@ -38,13 +38,13 @@ pub(crate) fn json(text: &str) -> Value {
 }
 
 /// All values of this name in a document, at any depth.
-fn all<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>) {
+fn collect_strings<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>) {
     match document {
-        Value::Object(members) => {
-            found.extend(members.get(name).and_then(Value::as_str));
-            members.values().for_each(|member| all(member, name, found));
+        Value::Object(fields) => {
+            found.extend(fields.get(name).and_then(Value::as_str));
+            fields.values().for_each(|field| collect_strings(field, name, found));
         }
-        Value::Array(items) => items.iter().for_each(|item| all(item, name, found)),
+        Value::Array(items) => items.iter().for_each(|item| collect_strings(item, name, found)),
         _ => {}
     }
 }
@@ -58,19 +58,19 @@ pub(crate) fn series(expression: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether a series is left to the test of such a cluster.
-pub(crate) fn is_of_a_cluster_with_tls(series: &str) -> bool {
+pub(crate) fn is_cluster_or_tls_series(series: &str) -> bool {
     series.starts_with("kvstore_cluster_") || series.starts_with("kvstore_tls_")
 }
 
 #[test]
-fn alerts_fire_and_stay_silent_as_their_test_file_says() {
+fn alert_rules_pass_their_promtool_tests() {
     let mut promtool = std::process::Command::new("promtool");
     promtool.args(["test", "rules"]).arg(examples().join("prometheus/alerts.test.yml"));
     expect_exit(&run(promtool, b""), 0);
 }
 
 #[test]
-fn alerts_and_dashboard_name_series_that_servers_have() {
+fn alerts_and_dashboard_use_only_exported_series() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) =
         (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
@@ -84,38 +84,38 @@ fn alerts_and_dashboard_name_series_that_servers_have() {
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", &redis.url())];
     let cached =
         Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
-    let prometheus = watching(&[&embedded, &cached]);
+    let prometheus = start_prometheus(&[&embedded, &cached]);
 
     let rules = || json(&prometheus.get("/api/v1/rules").expect("an answer"));
     let expressions = |rules: &Value| {
         let mut queries = Vec::new();
-        all(rules, "query", &mut queries);
+        collect_strings(rules, "query", &mut queries);
         queries.into_iter().map(str::to_owned).collect::<Vec<_>>()
     };
     eventually("each rule was evaluated", || {
         let rules = rules();
         let (mut states, mut errors) = (Vec::new(), Vec::new());
-        all(&rules, "health", &mut states);
-        all(&rules, "lastError", &mut errors);
+        collect_strings(&rules, "health", &mut states);
+        collect_strings(&rules, "lastError", &mut errors);
         assert!(errors.iter().all(|error| error.is_empty()), "{errors:?}");
         states.len() >= 10 && states.iter().all(|state| *state == "ok")
     });
     let dashboard = json(
         &std::fs::read_to_string(examples().join("grafana/kvstore.json")).expect("the dashboard"),
     );
-    let mut shown = Vec::new();
-    all(&dashboard, "expr", &mut shown);
-    assert!(shown.len() >= 15, "the dashboard shows {shown:?}");
-    let shown = shown
+    let mut dashboard_queries = Vec::new();
+    collect_strings(&dashboard, "expr", &mut dashboard_queries);
+    assert!(dashboard_queries.len() >= 15, "the dashboard shows {dashboard_queries:?}");
+    let dashboard_queries = dashboard_queries
         .into_iter()
         .map(|query| query.replace("$__rate_interval", "1m").replace("$instance", ".*"));
-    let expressions: Vec<_> = expressions(&rules()).into_iter().chain(shown).collect();
+    let expressions: Vec<_> = expressions(&rules()).into_iter().chain(dashboard_queries).collect();
     for expression in &expressions {
-        let answer = json(&prometheus.query(expression).expect("an answer"));
-        assert_eq!(answer["status"], "success", "{expression}: {answer}");
+        let response = json(&prometheus.query(expression).expect("an answer"));
+        assert_eq!(response["status"], "success", "{expression}: {response}");
     }
     let names: BTreeSet<_> = expressions.iter().flat_map(|expression| series(expression)).collect();
-    for name in names.into_iter().filter(|name| !is_of_a_cluster_with_tls(name)) {
+    for name in names.into_iter().filter(|name| !is_cluster_or_tls_series(name)) {
         eventually(name, || {
             let found = json(&prometheus.query(name).expect("an answer"));
             found["data"]["result"].as_array().is_some_and(|found| !found.is_empty())
@@ -127,28 +127,28 @@ fn alerts_and_dashboard_name_series_that_servers_have() {
 }
 
 /// Asserts that `promtool` has nothing to say of metrics but of names that are kept.
-fn lint(answer: &str) {
-    let metrics = answer.split_once("\r\n\r\n").expect("a body").1;
+fn lint(response: &str) {
+    let metrics = response.split_once("\r\n\r\n").expect("a body").1;
     let mut promtool = std::process::Command::new("promtool");
     promtool.args(["check", "metrics"]);
     let output = run(promtool, metrics.as_bytes());
-    let said = [text(&output.stdout), text(&output.stderr)].concat();
-    let faults: Vec<_> = said
+    let report = [text(&output.stdout), text(&output.stderr)].concat();
+    let problems: Vec<_> = report
         .lines()
-        .filter(|line| KEPT.iter().all(|kept| !line.starts_with(&format!("{kept} "))))
+        .filter(|line| LEGACY_NAMES.iter().all(|legacy| !line.starts_with(&format!("{legacy} "))))
         .collect();
-    assert!(faults.is_empty(), "{faults:#?}");
+    assert!(problems.is_empty(), "{problems:#?}");
 }
 
 /// `increase()` did not see the answer that a series was born with, and the alert stayed quiet.
 #[test]
-fn the_first_write_that_finds_no_room_fires_an_alert() {
+fn first_write_rejected_for_disk_space_fires_an_alert() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
-    let prometheus = watching(&[&server]);
-    let refused = "kvstore_requests_total{operation=\"put_value\",status=\"507\"}";
+    let prometheus = start_prometheus(&[&server]);
+    let rejected_series = "kvstore_requests_total{operation=\"put_value\",status=\"507\"}";
     eventually("the series was seen at 0", || {
-        let found = json(&prometheus.query(refused).expect("an answer"));
+        let found = json(&prometheus.query(rejected_series).expect("an answer"));
         found["data"]["result"][0]["value"][1] == "0"
     });
     expect_exit(&server.client(&["put", "k", "v"], b""), 2);

@@ -22,18 +22,18 @@ const EXAMPLE_PORTS: u16 = 100;
 /// Writes that are under way when a node stands still.
 const WRITES: usize = 24;
 /// Writes while a node is gone.
-const WRITES_WITHOUT: usize = 500;
+const WRITES_DURING_OUTAGE: usize = 500;
 /// Clients that write and read while nodes are restarted.
 const LOAD_CLIENTS: usize = 8;
 /// How often each node is restarted.
 const RESTARTS: usize = 1;
 /// What a node that runs needs for an answer.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An example that was started. It is ended with this value.
 pub(crate) struct Example {
     script: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     port: u16,
 }
 
@@ -47,13 +47,10 @@ impl Example {
             .join("../../examples")
             .join(name)
             .join("run.sh");
-        let folder =
+        let dir =
             tempfile::Builder::new().prefix("kvstore-example-").tempdir().expect("a folder").keep();
-        let example = Self {
-            script,
-            folder,
-            port: kvstore_testkit::free_ports(EXAMPLE_PORTS).expect("ports"),
-        };
+        let example =
+            Self { script, dir, port: kvstore_testkit::free_ports(EXAMPLE_PORTS).expect("ports") };
         let output = example.run(arguments);
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
         example
@@ -64,7 +61,7 @@ impl Example {
         command
             .args(arguments)
             .env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"))
-            .env("EXAMPLE_DIR", &self.folder);
+            .env("EXAMPLE_DIR", &self.dir);
         command.env("EXAMPLE_PORT", self.port.to_string()).output().expect("the script runs")
     }
 
@@ -80,18 +77,18 @@ impl Example {
     }
 
     pub(crate) fn signal(&self, server: &str, signal: Signal) {
-        let pid = std::fs::read_to_string(self.folder.join(format!("run/{server}.pid")))
+        let pid = std::fs::read_to_string(self.dir.join(format!("run/{server}.pid")))
             .expect("a process id");
         let pid = pid.trim().parse().ok().and_then(Pid::from_raw).expect("a number");
         kill_process(pid, signal).expect("it runs");
         if signal == Signal::STOP {
-            eventually("all its threads stand still", || stands_still(pid));
+            eventually("all its threads stand still", || is_stopped(pid));
         }
     }
 
     /// The node that leads a cluster, by its name in the example.
     pub(crate) fn leader(&self) -> String {
-        let leads = |node: &u16| {
+        let is_leader = |node: &u16| {
             let url = format!("{}/kv-store/v1/health/leader/", self.url(*node));
             Command::new("curl")
                 .args(["-s", "-f", &url])
@@ -102,14 +99,14 @@ impl Example {
         };
         let mut leader = None;
         eventually("a node leads", || {
-            leader = (1..=3).find(leads);
+            leader = (1..=3).find(is_leader);
             leader.is_some()
         });
         format!("node-{}", leader.expect("a leader"))
     }
 }
 
-fn stands_still(pid: Pid) -> bool {
+fn is_stopped(pid: Pid) -> bool {
     let threads =
         std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).expect("it runs");
     let stat = |thread: std::fs::DirEntry| {
@@ -136,49 +133,49 @@ fn value(text: &str) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn haproxy_changes_nothing_and_never_repeats_a_write() {
+async fn haproxy_is_transparent_and_never_retries_a_write() {
     let example = Example::up("haproxy");
-    keys_pass_as_they_are(&example).await;
-    answers_are_not_compressed(&example);
-    planned_restarts_lose_no_request(&example, false).await;
-    a_write_is_sent_once(&example).await;
+    assert_keys_are_not_rewritten(&example).await;
+    assert_responses_are_not_compressed(&example);
+    assert_planned_restarts_lose_no_request(&example, false).await;
+    assert_writes_are_not_retried(&example).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nginx_changes_nothing_and_never_repeats_a_write() {
+async fn nginx_is_transparent_and_never_retries_a_write() {
     let example = Example::up("nginx");
-    keys_pass_as_they_are(&example).await;
-    answers_are_not_compressed(&example);
-    planned_restarts_lose_no_request(&example, true).await;
-    a_write_is_sent_once(&example).await;
+    assert_keys_are_not_rewritten(&example).await;
+    assert_responses_are_not_compressed(&example);
+    assert_planned_restarts_lose_no_request(&example, true).await;
+    assert_writes_are_not_retried(&example).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_behind_haproxy_loses_no_request_to_restarts_and_goes_on_without_its_leader() {
+async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
     let example = Example::up("cluster");
-    keys_pass_as_they_are(&example).await;
-    planned_restarts_lose_no_request(&example, false).await;
+    assert_keys_are_not_rewritten(&example).await;
+    assert_planned_restarts_lose_no_request(&example, false).await;
     example.signal(&example.leader(), Signal::KILL);
-    goes_on(&example).await;
+    wait_until_writes_succeed(&example).await;
 }
 
 /// nginx asks no node how it is: what it can't send to a node that is gone goes to another one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_behind_nginx_loses_no_request_to_restarts_and_no_write_to_a_node_that_is_gone() {
+async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
     let example = Example::up_with("cluster", &["up", "nginx"]);
-    keys_pass_as_they_are(&example).await;
-    planned_restarts_lose_no_request(&example, true).await;
+    assert_keys_are_not_rewritten(&example).await;
+    assert_planned_restarts_lose_no_request(&example, true).await;
     example.signal(&example.leader(), Signal::KILL);
-    goes_on(&example).await;
+    wait_until_writes_succeed(&example).await;
     let proxy = example.client(0);
-    for n in 0..WRITES_WITHOUT {
+    for n in 0..WRITES_DURING_OUTAGE {
         let put =
             proxy.put(&key(&format!("without-{n}")), value("on"), &PutOptions::default()).await;
         assert!(put.is_ok(), "write {n}: {put:?}");
     }
 }
 
-async fn keys_pass_as_they_are(example: &Example) {
+async fn assert_keys_are_not_rewritten(example: &Example) {
     let (proxy, node) = (example.client(0), example.client(2));
     for name in KEYS {
         // The client refuses an answer about another key.
@@ -216,41 +213,41 @@ async fn keys_pass_as_they_are(example: &Example) {
     }
 }
 
-fn answers_are_not_compressed(example: &Example) {
+fn assert_responses_are_not_compressed(example: &Example) {
     let url = format!("{}/kv-store/v1/kv/?limit=1000", example.url(0));
     let output = Command::new("curl")
         .args(["-s", "-i", "-H", "Accept-Encoding: gzip", &url])
         .output()
         .expect("curl runs");
-    let answer = text(&output.stdout).to_lowercase();
-    assert!(answer.starts_with("http/1.1 200"), "{answer}");
-    assert!(!answer.contains("content-encoding"), "the proxy compresses: {answer}");
+    let response = text(&output.stdout).to_lowercase();
+    assert!(response.starts_with("http/1.1 200"), "{response}");
+    assert!(!response.contains("content-encoding"), "the proxy compresses: {response}");
 }
 
 /// Both nodes are restarted, one after the other, while clients write and read through the proxy over connections that they keep. With
 /// nginx they ask again where a connection ends: a reload closes those that it keeps, also where a request is just coming.
-async fn planned_restarts_lose_no_request(example: &Example, again: bool) {
+async fn assert_planned_restarts_lose_no_request(example: &Example, with_retries: bool) {
     let stop = CancellationToken::new();
     let mut load = JoinSet::new();
     for n in 0..LOAD_CLIENTS {
         let (proxy, stop, key) = (example.client(0), stop.clone(), key(&format!("restarts-{n}")));
         load.spawn(async move {
-            let mut answered = 0;
+            let mut completed = 0;
             while !stop.is_cancelled() {
-                let idempotency =
-                    again.then(|| IdempotencyKey::new(&format!("{n}-{answered}")).expect("a key"));
+                let idempotency = with_retries
+                    .then(|| IdempotencyKey::new(&format!("{n}-{completed}")).expect("a key"));
                 let put = proxy
                     .put(&key, value("on"), &PutOptions { idempotency, ..PutOptions::default() })
                     .await;
-                assert!(put.is_ok(), "after {answered} requests: {put:?}");
+                assert!(put.is_ok(), "after {completed} requests: {put:?}");
                 let mut got = proxy.get(&key).await;
-                if again && matches!(got, Err(ClientError::Interrupted { .. })) {
+                if with_retries && matches!(got, Err(ClientError::Interrupted { .. })) {
                     got = proxy.get(&key).await;
                 }
-                assert!(matches!(got, Ok(Some(_))), "after {answered} requests: {got:?}");
-                answered += 2;
+                assert!(matches!(got, Ok(Some(_))), "after {completed} requests: {got:?}");
+                completed += 2;
             }
-            answered
+            completed
         });
     }
     for node in ["node-1", "node-2"].repeat(RESTARTS) {
@@ -258,12 +255,12 @@ async fn planned_restarts_lose_no_request(example: &Example, again: bool) {
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     }
     stop.cancel();
-    let answered: u64 = load.join_all().await.into_iter().sum();
-    assert!(answered > 100, "only {answered} requests while the nodes were restarted");
+    let completed: u64 = load.join_all().await.into_iter().sum();
+    assert!(completed > 100, "only {completed} requests while the nodes were restarted");
 }
 
 /// A node stands still with writes in hand, and then is killed: those writes fail, and are done by nobody else.
-async fn a_write_is_sent_once(example: &Example) {
+async fn assert_writes_are_not_retried(example: &Example) {
     eventually("the proxy sends requests to both nodes", || {
         let url = format!("{}/kv-store/v1/nothing/", example.url(0));
         let node = || {
@@ -287,8 +284,8 @@ async fn a_write_is_sent_once(example: &Example) {
         });
     }
     let (mut stored, mut failed) = (0, Vec::new());
-    let patience = tokio::time::sleep(AT_ONCE);
-    tokio::pin!(patience);
+    let timeout = tokio::time::sleep(RESPONSE_TIMEOUT);
+    tokio::pin!(timeout);
     let mut killed = false;
     while !writes.is_empty() {
         tokio::select! {
@@ -299,7 +296,7 @@ async fn a_write_is_sent_once(example: &Example) {
                 }
                 (n, Err(error)) => failed.push((n, error)),
             },
-            () = &mut patience, if !killed => {
+            () = &mut timeout, if !killed => {
                 // Where the proxy has not cut them off yet, this does.
                 example.signal("node-1", Signal::KILL);
                 killed = true;
@@ -314,14 +311,14 @@ async fn a_write_is_sent_once(example: &Example) {
     let node = example.client(2);
     for (n, error) in failed {
         assert_eq!(error.outcome(), WriteOutcome::Unknown, "write {n}: {error}");
-        let there = node.get(&key(&format!("once-{n}"))).await.expect("an answer");
-        assert!(there.is_none(), "write {n} was answered as failed ({error}), and somebody did it");
+        let entry = node.get(&key(&format!("once-{n}"))).await.expect("an answer");
+        assert!(entry.is_none(), "write {n} was answered as failed ({error}), and somebody did it");
     }
-    goes_on(example).await;
+    wait_until_writes_succeed(example).await;
 }
 
 /// With one node left, the proxy finds it.
-async fn goes_on(example: &Example) {
+async fn wait_until_writes_succeed(example: &Example) {
     let proxy = example.client(0);
     let deadline = Instant::now() + DEADLINE;
     let mut in_a_row = 0;

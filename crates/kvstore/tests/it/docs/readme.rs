@@ -21,8 +21,8 @@ use crate::{
 };
 
 /// What a document may call its blocks: another name would be a command that nobody runs.
-const KINDS: &[&str] = &["sh", "python", "javascript", "console", "json", "text", "toml"];
-const EXCUSE: &str = "<!-- not run: ";
+const BLOCK_LANGUAGES: &[&str] = &["sh", "python", "javascript", "console", "json", "text", "toml"];
+const SKIP_MARKER: &str = "<!-- not run: ";
 const PORT: &str = "127.0.0.1:8000";
 const SECOND_SERVER: &str = "<!-- test: second server -->";
 const SECOND_URL: &str = "http://127.0.0.1:8001";
@@ -31,9 +31,9 @@ const UNITS: &[&str] = &["B", "KiB", "MiB", "GiB", "bytes", "files", "records", 
 /// Units of sizes: the same thing can have one or the other.
 const SIZES: &[&str] = &["B", "KiB", "MiB", "GiB", "bytes"];
 /// What begins an answer that is a problem: curl takes it for a success.
-const PROBLEM: &str = "\"type\":\"urn:kvstore:problem:";
+const PROBLEM_MARKER: &str = "\"type\":\"urn:kvstore:problem:";
 /// No block takes longer; `timeout` ends it with all that it started.
-const BLOCK_SECONDS_MAX: &str = "180";
+const BLOCK_TIMEOUT_SECONDS: &str = "180";
 
 /// A fenced block.
 #[derive(Debug)]
@@ -43,18 +43,18 @@ struct Block {
     line: usize,
     body: String,
     /// Why it is not run.
-    excuse: Option<String>,
+    skip_reason: Option<String>,
     /// Nothing but empty lines stand between the block before it and this one.
-    follows: bool,
+    follows_previous: bool,
 }
 
 fn blocks(document: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
-    let (mut open, mut excuse, mut follows) = (false, None, false);
-    for (at, line) in document.lines().enumerate() {
+    let (mut open, mut skip_reason, mut follows_previous) = (false, None, false);
+    for (index, line) in document.lines().enumerate() {
         let fence = line.trim_start().strip_prefix("```");
         match (open, fence) {
-            (true, Some(_)) => (open, follows) = (false, true),
+            (true, Some(_)) => (open, follows_previous) = (false, true),
             (true, None) => {
                 let block = blocks.last_mut().expect("an open block");
                 block.body.push_str(line);
@@ -64,20 +64,20 @@ fn blocks(document: &str) -> Vec<Block> {
                 open = true;
                 blocks.push(Block {
                     kind: kind.trim().to_owned(),
-                    line: at + 1,
+                    line: index + 1,
                     body: String::new(),
-                    excuse: excuse.take(),
-                    follows,
+                    skip_reason: skip_reason.take(),
+                    follows_previous,
                 });
             }
             (false, None) if line.trim().is_empty() => {}
             (false, None) => {
-                excuse = line
+                skip_reason = line
                     .trim()
-                    .strip_prefix(EXCUSE)
+                    .strip_prefix(SKIP_MARKER)
                     .and_then(|rest| rest.strip_suffix(" -->"))
                     .map(str::to_owned);
-                follows = false;
+                follows_previous = false;
             }
         }
     }
@@ -87,17 +87,18 @@ fn blocks(document: &str) -> Vec<Block> {
 
 /// A command, and what the document says that it prints.
 #[derive(Debug, PartialEq, Eq)]
-struct Shown {
+struct DocumentedCommand {
     line: usize,
     command: String,
-    prints: Option<String>,
+    expected_output: Option<String>,
     /// Of a `console` block: errors are shown too.
-    with_errors: bool,
+    includes_stderr: bool,
 }
 
-fn shown(blocks: &[Block]) -> Vec<Shown> {
+fn documented(blocks: &[Block]) -> Vec<DocumentedCommand> {
     let mut all = Vec::new();
-    for (at, block) in blocks.iter().enumerate().filter(|(_, block)| block.excuse.is_none()) {
+    for (index, block) in blocks.iter().enumerate().filter(|(_, block)| block.skip_reason.is_none())
+    {
         let command = match block.kind.as_str() {
             "sh" => Some(block.body.clone()),
             "python" => Some(format!("python3 - <<'END'\n{}END\n", block.body)),
@@ -107,27 +108,34 @@ fn shown(blocks: &[Block]) -> Vec<Shown> {
             _ => None,
         };
         if let Some(command) = command {
-            let next = blocks
-                .get(at + 1)
-                .filter(|next| next.follows && matches!(next.kind.as_str(), "json" | "text"));
-            let prints = next.map(|next| next.body.clone());
-            all.push(Shown { line: block.line, command, prints, with_errors: false });
+            let next = blocks.get(index + 1).filter(|next| {
+                next.follows_previous && matches!(next.kind.as_str(), "json" | "text")
+            });
+            let expected_output = next.map(|next| next.body.clone());
+            all.push(DocumentedCommand {
+                line: block.line,
+                command,
+                expected_output,
+                includes_stderr: false,
+            });
         } else if block.kind == "console" {
-            let mut prints = None::<&mut String>;
-            for (line, said) in block.body.lines().enumerate() {
-                if let Some(command) = said.strip_prefix("$ ") {
+            let mut expected_output = None::<&mut String>;
+            for (line, printed) in block.body.lines().enumerate() {
+                if let Some(command) = printed.strip_prefix("$ ") {
                     let line = block.line + line + 1;
-                    all.push(Shown {
+                    all.push(DocumentedCommand {
                         line,
                         command: command.to_owned(),
-                        prints: Some(String::new()),
-                        with_errors: true,
+                        expected_output: Some(String::new()),
+                        includes_stderr: true,
                     });
-                    prints = all.last_mut().and_then(|shown| shown.prints.as_mut());
+                    expected_output =
+                        all.last_mut().and_then(|documented| documented.expected_output.as_mut());
                 } else {
-                    let prints = prints.as_mut().expect("a console block begins with a command");
-                    prints.push_str(said);
-                    prints.push('\n');
+                    let expected_output =
+                        expected_output.as_mut().expect("a console block begins with a command");
+                    expected_output.push_str(printed);
+                    expected_output.push('\n');
                 }
             }
         }
@@ -137,41 +145,42 @@ fn shown(blocks: &[Block]) -> Vec<Shown> {
 
 /// A place to run commands in: a fresh folder with the binary where a build leaves it, a server whose data lie in it, and nothing of
 /// this machine's settings.
-struct Place {
-    folder: TempDir,
+struct DocSandbox {
+    dir: TempDir,
     server: Server,
 }
 
 /// Where a place keeps the PATH from one command to the next, as a terminal would.
 const SEARCH_PATH: &str = ".search-path";
 
-impl Place {
+impl DocSandbox {
     /// `on_path`: whether `kvstore` is on the PATH from the start. Otherwise the document must put it there.
     fn new(on_path: bool) -> Self {
-        let folder = TempDir::new().expect("a directory");
+        let dir = TempDir::new().expect("a directory");
         let release = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("a folder");
-        std::fs::create_dir(folder.path().join("target")).expect("a folder");
-        std::os::unix::fs::symlink(release, folder.path().join("target/release")).expect("a link");
+        std::fs::create_dir(dir.path().join("target")).expect("a folder");
+        std::os::unix::fs::symlink(release, dir.path().join("target/release")).expect("a link");
         let mut path = std::env::var_os("PATH").unwrap_or_default();
         if on_path {
-            let folders = std::iter::once(release.to_owned()).chain(std::env::split_paths(&path));
-            path = std::env::join_paths(folders).expect("folders without colons");
+            let dirs = std::iter::once(release.to_owned()).chain(std::env::split_paths(&path));
+            path = std::env::join_paths(dirs).expect("folders without colons");
         }
-        std::fs::write(folder.path().join(SEARCH_PATH), path.into_encoded_bytes())
+        std::fs::write(dir.path().join(SEARCH_PATH), path.into_encoded_bytes())
             .expect("the PATH is kept");
-        let server = Server::start(&folder.path().join("kvstore-data"), &[]);
-        Self { folder, server }
+        let server = Server::start(&dir.path().join("kvstore-data"), &[]);
+        Self { dir, server }
     }
 
     /// Both clients, as if they had been installed here.
     fn install_clients(&self) {
-        let scope = self.folder.path().join("node_modules/@kvstore");
+        let scope = self.dir.path().join("node_modules/@kvstore");
         std::fs::create_dir_all(&scope).expect("a folder");
-        std::os::unix::fs::symlink(libraries::folder("js"), scope.join("client")).expect("a link");
-        let kept = self.folder.path().join(SEARCH_PATH);
-        let path = std::fs::read_to_string(&kept).expect("the PATH was kept");
+        std::os::unix::fs::symlink(libraries::client_path("js"), scope.join("client"))
+            .expect("a link");
+        let path_file = self.dir.path().join(SEARCH_PATH);
+        let path = std::fs::read_to_string(&path_file).expect("the PATH was kept");
         std::fs::write(
-            kept,
+            path_file,
             format!("{}:{path}", libraries::python_environment().join("bin").display()),
         )
         .expect("the PATH is kept");
@@ -182,64 +191,70 @@ impl Place {
     }
 
     /// Runs what a block shows, and says what is wrong with it.
-    fn try_out(&self, shown: &Shown) -> Option<String> {
-        let line = shown.command.replace(PORT, self.address());
-        let line = if shown.with_errors { format!("{{ {line}\n}} 2>&1") } else { line };
-        let kept = self.folder.path().join(SEARCH_PATH);
-        let line = format!("{line}\nprintf %s \"$PATH\" >'{}'", kept.display());
+    fn check_command(&self, documented: &DocumentedCommand) -> Option<String> {
+        let line = documented.command.replace(PORT, self.address());
+        let line = if documented.includes_stderr { format!("{{ {line}\n}} 2>&1") } else { line };
+        let path_file = self.dir.path().join(SEARCH_PATH);
+        let line = format!("{line}\nprintf %s \"$PATH\" >'{}'", path_file.display());
         let mut shell = Command::new("timeout");
         shell
-            .args([BLOCK_SECONDS_MAX, "bash", "-eo", "pipefail", "-c", &line])
-            .current_dir(self.folder.path());
-        let path = std::fs::read_to_string(&kept).expect("the PATH was kept");
+            .args([BLOCK_TIMEOUT_SECONDS, "bash", "-eo", "pipefail", "-c", &line])
+            .current_dir(self.dir.path());
+        let path = std::fs::read_to_string(&path_file).expect("the PATH was kept");
         shell
             .env_clear()
             .env("PATH", path)
-            .env("HOME", self.folder.path())
+            .env("HOME", self.dir.path())
             .env("KVSTORE_URL", &self.server.url);
-        shell.env("PYTHONPATH", libraries::folder("python")).env("PYTHONDONTWRITEBYTECODE", "1");
+        shell
+            .env("PYTHONPATH", libraries::client_path("python"))
+            .env("PYTHONDONTWRITEBYTECODE", "1");
         let output = run(shell, b"");
-        let said = text(&output.stdout).replace(self.address(), PORT);
-        let tells_an_error =
-            shown.with_errors && said.lines().any(|line| line.starts_with("error: "));
-        if !output.status.success() && !tells_an_error {
+        let printed = text(&output.stdout).replace(self.address(), PORT);
+        let shows_error =
+            documented.includes_stderr && printed.lines().any(|line| line.starts_with("error: "));
+        if !output.status.success() && !shows_error {
             return Some(format!(
-                "it ends with {}, and says {said}{}",
+                "it ends with {}, and says {printed}{}",
                 output.status,
                 text(&output.stderr)
             ));
         }
-        match &shown.prints {
-            Some(prints) if normal(prints) != normal(&said) => {
-                Some(format!("the document has\n{prints}and it says\n{said}"))
+        match &documented.expected_output {
+            Some(expected_output) if normalized(expected_output) != normalized(&printed) => {
+                Some(format!("the document has\n{expected_output}and it says\n{printed}"))
             }
-            None if said.contains(PROBLEM) => Some(format!("it is refused: {said}")),
+            None if printed.contains(PROBLEM_MARKER) => Some(format!("it is refused: {printed}")),
             _ => None,
         }
     }
 }
 
 /// A text without what differs from run to run: times, request ids, identities, sizes, durations, ports.
-pub(crate) fn normal(said: &str) -> String {
-    let mut normal = String::new();
-    let mut rest = said.trim_end();
+pub(crate) fn normalized(printed: &str) -> String {
+    let mut normalized = String::new();
+    let mut rest = printed.trim_end();
     while let Some(first) = rest.chars().next() {
         let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | ':' | '-' | '_');
         let end = rest.find(|c| is_word(c) != is_word(first)).unwrap_or(rest.len());
-        let (run, after) = rest.split_at(end);
-        normal.push_str(if is_word(first) { replaced(run, &normal, after) } else { run });
+        let (token, after) = rest.split_at(end);
+        normalized.push_str(if is_word(first) {
+            placeholder_for(token, &normalized, after)
+        } else {
+            token
+        });
         rest = after;
     }
-    normal.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
+    normalized.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
 /// What stands for a run of characters in a text that is compared.
-fn replaced<'a>(run: &'a str, before: &str, after: &str) -> &'a str {
-    let shape: String = run.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
-    let hex = run.split('-').next().unwrap_or_default();
+fn placeholder_for<'a>(token: &'a str, before: &str, after: &str) -> &'a str {
+    let shape: String = token.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
+    let hex = token.split('-').next().unwrap_or_default();
     let unit: String =
         after.trim_start_matches(' ').chars().take_while(char::is_ascii_alphabetic).collect();
-    let is_number = run.parse::<f64>().is_ok();
+    let is_number = token.parse::<f64>().is_ok();
     if shape.starts_with("0000-00-00T00:00:00") {
         "<time>"
     } else if hex.len() >= 16 && hex.chars().all(|c| c.is_ascii_hexdigit()) {
@@ -250,137 +265,137 @@ fn replaced<'a>(run: &'a str, before: &str, after: &str) -> &'a str {
             || before.ends_with("_ms\": "))
     {
         "<measured>"
-    } else if SIZES.contains(&run) && before.ends_with("<measured> ") {
+    } else if SIZES.contains(&token) && before.ends_with("<measured> ") {
         "<size>"
-    } else if run.strip_prefix("127.0.0.1:").is_some_and(|port| port.parse::<u16>().is_ok()) {
+    } else if token.strip_prefix("127.0.0.1:").is_some_and(|port| port.parse::<u16>().is_ok()) {
         "<address>"
     } else {
-        run
+        token
     }
 }
 
 /// Tells which blocks were not run, for whoever reads the test's output.
 #[expect(clippy::print_stdout, reason = "a test reports on stdout")]
-fn report(name: &str, run: usize, excused: &[(usize, &String)]) {
-    println!("{name}: {run} blocks and commands run, {} blocks not run", excused.len());
-    for (line, excuse) in excused {
-        println!("{name}:{line}: not run: {excuse}");
+fn report(name: &str, run_count: usize, skipped: &[(usize, &String)]) {
+    println!("{name}: {run_count} blocks and commands run, {} blocks not run", skipped.len());
+    for (line, skip_reason) in skipped {
+        println!("{name}:{line}: not run: {skip_reason}");
     }
 }
 
 /// Runs a document from its first block to its last, and gives what is wrong with it and how many blocks are not run.
-fn faults(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
+fn failures(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     let blocks = blocks(document);
-    let unknown = blocks.iter().filter(|block| !KINDS.contains(&block.kind.as_str()));
-    let mut faults: Vec<_> = unknown
+    let unknown = blocks.iter().filter(|block| !BLOCK_LANGUAGES.contains(&block.kind.as_str()));
+    let mut failures: Vec<_> = unknown
         .map(|block| {
             format!(
-                "{name}:{}: a block of the kind {:?}; there are {KINDS:?}",
+                "{name}:{}: a block of the kind {:?}; there are {BLOCK_LANGUAGES:?}",
                 block.line, block.kind
             )
         })
         .collect();
-    let place = Place::new(on_path);
+    let sandbox = DocSandbox::new(on_path);
     if document.contains("kvstore_client") || document.contains("@kvstore/client") {
-        place.install_clients();
+        sandbox.install_clients();
     }
-    let mut shown = shown(&blocks);
+    let mut shown = documented(&blocks);
     let second = document
         .contains(SECOND_SERVER)
-        .then(|| Server::start(&place.folder.path().join("second-data"), &[]));
+        .then(|| Server::start(&sandbox.dir.path().join("second-data"), &[]));
     if let Some(second) = &second {
         for example in &mut shown {
             example.command = example.command.replace(SECOND_URL, &second.url);
         }
     }
-    faults.extend(shown.iter().filter_map(|shown| {
-        let fault = place.try_out(shown)?;
-        Some(format!("{name}:{}: {}\n{fault}", shown.line, shown.command.trim_end()))
+    failures.extend(shown.iter().filter_map(|shown| {
+        let failure = sandbox.check_command(shown)?;
+        Some(format!("{name}:{}: {}\n{failure}", shown.line, shown.command.trim_end()))
     }));
-    let excused: Vec<_> =
-        blocks.iter().filter_map(|block| Some((block.line, block.excuse.as_ref()?))).collect();
-    report(name, shown.len(), &excused);
+    let skipped: Vec<_> =
+        blocks.iter().filter_map(|block| Some((block.line, block.skip_reason.as_ref()?))).collect();
+    report(name, shown.len(), &skipped);
     if let Some(second) = second {
         second.stop();
     }
-    place.server.stop();
-    (faults, excused.len())
+    sandbox.server.stop();
+    (failures, skipped.len())
 }
 
 /// Asserts that a document holds, and that it does not hold by saying nothing.
 #[track_caller]
-fn holds(name: &str, on_path: bool, shown_min: usize, excused_max: usize) {
+fn assert_examples_work(name: &str, on_path: bool, min_examples: usize, max_skipped: usize) {
     let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
     let document = std::fs::read_to_string(&path).expect("the document is there");
-    assert!(shown(&blocks(&document)).len() >= shown_min, "{name} shows less than it did");
-    let (faults, excused) = faults(name, &document, on_path);
+    assert!(documented(&blocks(&document)).len() >= min_examples, "{name} shows less than it did");
+    let (faults, skipped) = failures(name, &document, on_path);
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));
     assert!(
-        excused <= excused_max,
-        "{name} has {excused} blocks that are not run; {excused_max} are known"
+        skipped <= max_skipped,
+        "{name} has {skipped} blocks that are not run; {max_skipped} are known"
     );
 }
 
 #[test]
 fn readme_examples_work() {
-    holds("README.md", false, 2, 1);
+    assert_examples_work("README.md", false, 2, 1);
 }
 
 #[test]
 fn tutorial_examples_work() {
-    holds("docs/getting-started.md", true, 10, 2);
+    assert_examples_work("docs/getting-started.md", true, 10, 2);
 }
 
 #[test]
 fn recipe_examples_work() {
-    holds("docs/guides/recipes.md", true, 21, 0);
+    assert_examples_work("docs/guides/recipes.md", true, 21, 0);
 }
 
 #[test]
 fn import_and_export_examples_work() {
-    holds("docs/guides/import-export.md", true, 5, 0);
+    assert_examples_work("docs/guides/import-export.md", true, 5, 0);
 }
 
 #[test]
 fn client_readme_examples_work() {
-    holds("clients/js/README.md", true, 1, 1);
-    holds("clients/python/README.md", true, 2, 1);
+    assert_examples_work("clients/js/README.md", true, 1, 1);
+    assert_examples_work("clients/python/README.md", true, 2, 1);
 }
 
 #[test]
 fn server_guide_examples_work() {
-    holds("docs/operations/server.md", true, 3, 0);
+    assert_examples_work("docs/operations/server.md", true, 3, 0);
 }
 
 #[test]
 fn backup_guide_examples_work() {
-    holds("docs/operations/backup.md", true, 2, 3);
+    assert_examples_work("docs/operations/backup.md", true, 2, 3);
 }
 
 #[test]
 fn postgres_guide_examples_work() {
-    holds("docs/operations/postgres.md", true, 1, 2);
+    assert_examples_work("docs/operations/postgres.md", true, 1, 2);
 }
 
 /// These pages have no runnable examples. The test runs any that are added, and limits the number of skipped blocks.
 #[test]
 fn remaining_pages_skip_only_known_examples() {
-    holds("docs/concepts.md", true, 0, 0);
-    holds("docs/operations/security.md", true, 0, 5);
-    holds("docs/operations/cluster.md", true, 0, 2);
-    holds("docs/operations/troubleshooting.md", true, 0, 0);
-    holds("docs/operations/upgrading.md", true, 0, 0);
-    holds("docs/reliability.md", true, 0, 1);
-    holds("docs/benchmarks.md", true, 0, 1);
+    assert_examples_work("docs/concepts.md", true, 0, 0);
+    assert_examples_work("docs/operations/security.md", true, 0, 5);
+    assert_examples_work("docs/operations/cluster.md", true, 0, 2);
+    assert_examples_work("docs/operations/troubleshooting.md", true, 0, 0);
+    assert_examples_work("docs/operations/upgrading.md", true, 0, 0);
+    assert_examples_work("docs/reliability.md", true, 0, 1);
+    assert_examples_work("docs/benchmarks.md", true, 0, 1);
 }
 
 #[test]
 fn settings_reference_examples_work() {
-    holds("docs/reference/settings.md", true, 1, 0);
+    assert_examples_work("docs/reference/settings.md", true, 1, 0);
 }
 
 #[test]
-fn a_document_that_no_longer_holds_is_told() {
+fn outdated_examples_are_reported_with_their_line_numbers() {
     let document = r#"
 ```sh
 kvstore put k v
@@ -407,15 +422,16 @@ false
 true
 ```
 "#;
-    let (faults, excused) = faults("wrong.md", document, true);
-    let told: Vec<_> = faults.iter().filter_map(|fault| fault.split(": ").next()).collect();
+    let (faults, skipped) = failures("wrong.md", document, true);
+    let locations: Vec<_> =
+        faults.iter().filter_map(|failure| failure.split(": ").next()).collect();
     let lines = ["23", "2", "8", "11", "15", "17"].map(|line| format!("wrong.md:{line}"));
-    assert_eq!(told, lines, "{}", faults.join("\n\n"));
-    assert_eq!(excused, 1);
+    assert_eq!(locations, lines, "{}", faults.join("\n\n"));
+    assert_eq!(skipped, 1);
 }
 
 #[test]
-fn what_differs_from_run_to_run_is_not_compared_and_all_else_is() {
+fn normalization_hides_only_values_that_vary_between_runs() {
     let same = [
         (r#"{"at":"2026-11-23T04:36:16.119406Z"}"#, r#"{"at":"2027-01-02T03:04:05.000001Z"}"#),
         (r#""request_id":"952a33e2318336a7-1""#, r#""request_id":"ffff33e2318336a7-92""#),
@@ -424,7 +440,7 @@ fn what_differs_from_run_to_run_is_not_compared_and_all_else_is() {
         (r#""latency_ms": 0.01"#, r#""latency_ms": 12"#),
     ];
     for (one, other) in same {
-        assert_eq!(normal(one), normal(other));
+        assert_eq!(normalized(one), normalized(other));
     }
     for (one, other) in [
         ("revision 3", "revision 4"),
@@ -432,6 +448,6 @@ fn what_differs_from_run_to_run_is_not_compared_and_all_else_is() {
         ("a\tb", "a b"),
         ("3 entries", "4 entries"),
     ] {
-        assert_ne!(normal(one), normal(other));
+        assert_ne!(normalized(one), normalized(other));
     }
 }

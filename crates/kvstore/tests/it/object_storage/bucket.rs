@@ -1,4 +1,5 @@
-//! `Bucket`: a new bucket behind a proxy, a folder for data directories, and the commands that use both.
+//! `BucketFixture`: a new bucket behind a proxy, a folder for data directories, and the commands
+//! that use both.
 
 use std::{
     collections::BTreeMap,
@@ -16,38 +17,35 @@ use crate::{
     support::running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
-pub(super) struct Bucket {
+pub(super) struct BucketFixture {
     pub(super) moto: &'static Moto,
     pub(super) name: String,
-    pub(super) place: String,
+    pub(super) location: String,
     pub(super) proxy: StorageProxy,
     /// Those of every command. The endpoints are the proxy.
     pub(super) variables: BTreeMap<&'static str, OsString>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Bucket {
+impl BucketFixture {
     pub(super) fn new() -> Self {
         let moto = Moto::shared().expect("moto starts");
         let (name, proxy) = (
             moto.new_bucket().expect("a bucket"),
             StorageProxy::start(moto.port()).expect("a proxy"),
         );
-        let (place, folder) = (format!("s3://{name}/orders"), TempDir::new().expect("a directory"));
-        Self { moto, name, place, variables: proxy.variables(), proxy, folder }
+        let (location, dir) = (format!("s3://{name}/orders"), TempDir::new().expect("a directory"));
+        Self { moto, name, location, variables: proxy.variables(), proxy, dir }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub(super) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = kvstore(arguments);
         // A stop waits for moto, which all tests share.
-        command
-            .current_dir(self.folder.path())
-            .envs(&self.variables)
-            .env("KVSTORE_DRAIN_MS", "50000");
+        command.current_dir(self.dir.path()).envs(&self.variables).env("KVSTORE_DRAIN_MS", "50000");
         command
     }
 
@@ -63,7 +61,7 @@ impl Bucket {
             "--data-dir",
             data_dir,
             "--archive",
-            &self.place,
+            &self.location,
             "--archive-every",
             "1s",
         ])
@@ -72,14 +70,17 @@ impl Bucket {
     /// A server whose first snapshot is whole.
     pub(super) fn serve(&self, data_dir: &str) -> Server {
         let server = Server::start_command(self.serve_command(data_dir));
-        until_archived(&server);
+        wait_until_archived(&server);
         server
     }
 
     /// Restores into a new directory.
     pub(super) fn restore(&self) -> (Output, PathBuf) {
-        let data_dir = TempDir::new_in(&self.folder).expect("a directory").keep();
-        (self.run(&["restore", &self.place, "--data-dir", &data_dir.to_string_lossy()]), data_dir)
+        let data_dir = TempDir::new_in(&self.dir).expect("a directory").keep();
+        (
+            self.run(&["restore", &self.location, "--data-dir", &data_dir.to_string_lossy()]),
+            data_dir,
+        )
     }
 
     /// The keys of the newest state.
@@ -91,7 +92,7 @@ impl Bucket {
     }
 
     /// The objects whose names have this part.
-    pub(super) fn names(&self, part: &str) -> Vec<String> {
+    pub(super) fn object_names(&self, part: &str) -> Vec<String> {
         self.moto
             .names(&self.name)
             .expect("a listing")
@@ -110,23 +111,25 @@ fn health(server: &Server) -> Value {
     json(server.http_get("/kv-store/v1/health/").split_once("\r\n\r\n").expect("a body").1)
 }
 
-pub(super) fn archive(server: &Server, member: &str) -> Value {
-    health(server).pointer(&format!("/archive/{member}")).expect("a member of health").clone()
+pub(super) fn archive_health_field(server: &Server, field: &str) -> Value {
+    health(server).pointer(&format!("/archive/{field}")).expect("a member of health").clone()
 }
 
 #[track_caller]
-pub(super) fn until_archived(server: &Server) {
+pub(super) fn wait_until_archived(server: &Server) {
     eventually("all is archived", || {
-        archive(server, "restorable_since").is_string()
-            && archive(server, "behind_seconds") == 0
-            && archive(server, "problem").is_null()
+        archive_health_field(server, "restorable_since").is_string()
+            && archive_health_field(server, "behind_seconds") == 0
+            && archive_health_field(server, "problem").is_null()
     });
 }
 
 #[track_caller]
-pub(super) fn until_problem(server: &Server, part: &str) {
+pub(super) fn wait_for_problem(server: &Server, part: &str) {
     eventually(part, || {
-        archive(server, "problem").as_str().is_some_and(|problem| problem.contains(part))
+        archive_health_field(server, "problem")
+            .as_str()
+            .is_some_and(|problem| problem.contains(part))
     });
 }
 
@@ -148,7 +151,7 @@ pub(super) fn keys(server: &Server) -> Vec<String> {
 
 /// Asserts an exit code, and a part of what a command said.
 #[track_caller]
-pub(super) fn expect_said(output: &Output, code: i32, part: &str) {
-    let said = expect_exit(output, code) + &text(&output.stderr);
-    assert!(said.contains(part), "{part:?} is not in {said:?}");
+pub(super) fn expect_output(output: &Output, code: i32, part: &str) {
+    let printed = expect_exit(output, code) + &text(&output.stderr);
+    assert!(printed.contains(part), "{part:?} is not in {printed:?}");
 }

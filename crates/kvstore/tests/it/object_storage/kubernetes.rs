@@ -5,13 +5,13 @@ use std::{path::Path, process::Command};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::bucket::Bucket;
+use super::bucket::BucketFixture;
 use crate::support::running::{Server, expect_exit, run};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 
 #[test]
-fn the_single_node_example_keeps_its_data_and_tokens_when_the_volume_is_lost() {
+fn single_node_example_keeps_data_and_tokens_after_volume_loss() {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/kubernetes/single-node.yaml");
     let text = std::fs::read_to_string(path).expect("the example");
@@ -21,14 +21,14 @@ fn the_single_node_example_keeps_its_data_and_tokens_when_the_volume_is_lost() {
     let of_kind = |kind: &str| {
         documents.iter().find(|document| document["kind"] == kind).expect("a document of this kind")
     };
-    let (bucket, deployment) = (Bucket::new(), &of_kind("Deployment")["spec"]);
+    let (bucket, deployment) = (BucketFixture::new(), &of_kind("Deployment")["spec"]);
     assert_eq!(deployment["strategy"]["type"], "Recreate");
     let volume = bucket.path("volume");
     let localize = |value: &Value| {
         let value = value
             .as_str()
             .expect("a string")
-            .replace("$(KVSTORE_ARCHIVE)", &bucket.place)
+            .replace("$(KVSTORE_ARCHIVE)", &bucket.location)
             .replace("my-bucket", &bucket.name);
         value
             .replace("/var/lib/kvstore", volume.to_str().expect("UTF-8"))

@@ -1,16 +1,16 @@
 //! Requirements and quirks of real object stores, which the proxy imposes on top of moto.
 
-use kvstore_testkit::{Answer, Request, Treatment};
+use kvstore_testkit::{MockResponse, ProxyAction, Request};
 
-use super::bucket::{Bucket, expect_said, put, until_archived};
+use super::bucket::{BucketFixture, expect_output, put, wait_until_archived};
 use crate::support::running::{Server, expect_exit, run};
 
-fn reject(status: u16, code: &str, message: &str) -> Treatment {
-    Treatment::Answer(Answer::error(status, code, message))
+fn reject(status: u16, code: &str, message: &str) -> ProxyAction {
+    ProxyAction::Respond(MockResponse::error(status, code, message))
 }
 
 /// Starts a server whose first snapshot needs a multipart upload, and returns the requests that it sent.
-fn archive_large_store(bucket: &Bucket) -> Vec<Request> {
+fn archive_large_store(bucket: &BucketFixture) -> Vec<Request> {
     let server = Server::start(&bucket.path("data"), &[]);
     expect_exit(
         &server.client(
@@ -31,10 +31,10 @@ fn archive_large_store(bucket: &Bucket) -> Vec<Request> {
 
 #[test]
 fn every_upload_has_the_checksum_that_object_lock_requires() {
-    let bucket = Bucket::new();
+    let bucket = BucketFixture::new();
     bucket.proxy.script(|request| match (&*request.method, request.header("content-md5")) {
         ("PUT", "") => reject(400, "InvalidRequest", "Content-MD5 is required with Object Lock"),
-        _ => Treatment::Pass,
+        _ => ProxyAction::Pass,
     });
     let requests = archive_large_store(&bucket);
     let empty = requests
@@ -46,7 +46,7 @@ fn every_upload_has_the_checksum_that_object_lock_requires() {
 
 #[test]
 fn uploads_request_server_side_encryption_with_the_configured_key() {
-    let mut bucket = Bucket::new();
+    let mut bucket = BucketFixture::new();
     bucket.variables.insert("AWS_SSE_KMS_KEY_ID", "alias/orders".into());
     for request in archive_large_store(&bucket) {
         let creates_object = request.method == "PUT" && !request.target.contains("partNumber")
@@ -65,27 +65,27 @@ fn uploads_request_server_side_encryption_with_the_configured_key() {
         [("AES256", "cannot be used with AES256"), ("rot13", "use one of AES256, aws:kms")]
     {
         bucket.variables.insert("AWS_SERVER_SIDE_ENCRYPTION", algorithm.into());
-        expect_said(&bucket.restore().0, 2, message);
+        expect_output(&bucket.restore().0, 2, message);
     }
 }
 
 #[test]
 fn errors_include_the_message_of_the_provider() {
-    let mut bucket = Bucket::new();
-    bucket.proxy.treat_all(reject(
+    let mut bucket = BucketFixture::new();
+    bucket.proxy.apply_to_all(reject(
         403,
         "AccessDenied",
         "User is not authorized to perform: kms:GenerateDataKey on &quot;orders&quot;",
     ));
-    expect_said(
+    expect_output(
         &bucket.restore().0,
         2,
         "not authorized to perform: kms:GenerateDataKey on \"orders\"); it needs kms:GenerateDataKey",
     );
 
     bucket.variables.insert("AWS_SESSION_TOKEN", "hidden-session".into());
-    bucket.proxy.treat_all(reject(403, "InvalidAccessKeyId", "hidden-session is unknown"));
-    expect_said(
+    bucket.proxy.apply_to_all(reject(403, "InvalidAccessKeyId", "hidden-session is unknown"));
+    expect_output(
         &bucket.restore().0,
         2,
         &format!("which may have expired ({} responded: … is unknown)", bucket.host()),
@@ -94,36 +94,37 @@ fn errors_include_the_message_of_the_provider() {
 
 #[test]
 fn a_truncated_listing_without_a_next_page_is_rejected() {
-    let bucket = Bucket::new();
+    let bucket = BucketFixture::new();
     bucket.serve("data").stop();
     for token in ["", "<NextContinuationToken>same</NextContinuationToken>"] {
         let page =
             format!("<ListBucketResult><IsTruncated>true</IsTruncated>{token}</ListBucketResult>");
         bucket.proxy.script(move |request| {
             if request.is_list() {
-                Treatment::Answer(Answer::new(200, &page))
+                ProxyAction::Respond(MockResponse::new(200, &page))
             } else {
-                Treatment::Pass
+                ProxyAction::Pass
             }
         });
-        expect_said(
-            &bucket.run(&["restore", &bucket.place, "--data-dir", "new", "--if-new"]),
+        expect_output(
+            &bucket.run(&["restore", &bucket.location, "--data-dir", "new", "--if-new"]),
             2,
             "is truncated",
         );
-        expect_said(&bucket.run(&["check", &bucket.place]), 2, "is truncated");
+        expect_output(&bucket.run(&["check", &bucket.location]), 2, "is truncated");
     }
 }
 
 #[test]
 fn doctor_finds_the_request_size_limit_of_a_proxy() {
-    let bucket = Bucket::new();
-    let too_large = || Treatment::Answer(Answer::new(413, "<html>Request Entity Too Large</html>"));
+    let bucket = BucketFixture::new();
+    let too_large =
+        || ProxyAction::Respond(MockResponse::new(413, "<html>Request Entity Too Large</html>"));
     bucket.proxy.script(
-        move |request| if request.length() > 1 << 20 { too_large() } else { Treatment::Pass },
+        move |request| if request.length() > 1 << 20 { too_large() } else { ProxyAction::Pass },
     );
-    expect_said(
-        &bucket.run(&["doctor", "--listen", "127.0.0.1:0", "--archive", &bucket.place]),
+    expect_output(
+        &bucket.run(&["doctor", "--listen", "127.0.0.1:0", "--archive", &bucket.location]),
         1,
         "raise the request size limit",
     );
@@ -131,24 +132,24 @@ fn doctor_finds_the_request_size_limit_of_a_proxy() {
 
 #[test]
 fn the_first_start_rejects_a_key_that_cannot_read() {
-    let bucket = Bucket::new();
+    let bucket = BucketFixture::new();
     let is_read =
         |request: &Request| ["GET", "HEAD"].contains(&&*request.method) && !request.is_list();
     bucket.proxy.script(move |request| {
-        if is_read(request) { reject(403, "AccessDenied", "") } else { Treatment::Pass }
+        if is_read(request) { reject(403, "AccessDenied", "") } else { ProxyAction::Pass }
     });
-    expect_said(&run(bucket.serve_command("data"), b""), 2, "may not read");
-    assert_eq!(bucket.names(""), [""; 0]);
+    expect_output(&run(bucket.serve_command("data"), b""), 2, "may not read");
+    assert_eq!(bucket.object_names(""), [""; 0]);
 }
 
 #[test]
 fn the_first_start_rejects_a_location_with_the_files_of_another_application() {
-    let bucket = Bucket::new();
+    let bucket = BucketFixture::new();
     bucket
         .moto
         .put(&bucket.name, &format!("orders/files/{}", "ab".repeat(32)), b"an upload")
         .expect("stored");
-    expect_said(
+    expect_output(
         &run(bucket.serve_command("data"), b""),
         2,
         "already contains objects under files/",
@@ -157,13 +158,13 @@ fn the_first_start_rejects_a_location_with_the_files_of_another_application() {
 
 #[test]
 fn status_downloads_no_data() {
-    let bucket = Bucket::new();
+    let bucket = BucketFixture::new();
     let server = bucket.serve("data");
     put(&server, "k");
-    until_archived(&server);
+    wait_until_archived(&server);
     server.stop();
     let before = bucket.proxy.requests().len();
-    expect_said(&bucket.run(&["archive", "status", &bucket.place]), 0, "(revision 1)");
+    expect_output(&bucket.run(&["archive", "status", &bucket.location]), 0, "(revision 1)");
     let requests = bucket.proxy.requests().split_off(before);
     assert!(
         requests.iter().all(|request| request.is_list() || request.target.contains("/snapshots/")),

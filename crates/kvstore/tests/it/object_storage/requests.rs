@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use super::bucket::{Bucket, keys, put, until_archived};
+use super::bucket::{BucketFixture, keys, put, wait_until_archived};
 use crate::support::running::{Server, eventually, expect_exit, run};
 
 #[test]
-fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_all_pages() {
-    let bucket = Bucket::new();
+fn archiving_sends_minimal_requests_and_restore_follows_pagination() {
+    let bucket = BucketFixture::new();
     // Listings follow a snapshot, so this is the start after it.
     bucket.serve("data").stop();
     let server = bucket.serve("data");
@@ -15,7 +15,7 @@ fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_a
     let written: Vec<_> = (0..7).map(|number| format!("key-{number}")).collect();
     for key in &written {
         put(&server, key);
-        until_archived(&server);
+        wait_until_archived(&server);
     }
     eventually("the archive is verified", || {
         bucket
@@ -42,14 +42,14 @@ fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_a
 }
 
 #[test]
-fn the_first_lines_of_the_page_bring_a_store_back_and_set_it_back() {
+fn documented_commands_restore_latest_state_and_a_point_in_time() {
     let page = std::fs::read_to_string(
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/backup.md"),
     )
     .expect("the page");
     let lines: Vec<_> =
         page.lines().filter_map(|line| line.strip_prefix("kvstore ")).take(3).collect();
-    let bucket = Bucket::new();
+    let bucket = BucketFixture::new();
     let command = |line: &str, time: &str| {
         let line = line.replace("my-bucket", &bucket.name).replace("2026-12-21T12:00:00Z", time);
         let mut command = bucket.command(&line.split(' ').collect::<Vec<_>>());
@@ -57,7 +57,7 @@ fn the_first_lines_of_the_page_bring_a_store_back_and_set_it_back() {
         command
     };
     let server = Server::start_command(command(lines[0], ""));
-    until_archived(&server);
+    wait_until_archived(&server);
     put(&server, "order:17");
     let before = jiff::Timestamp::now().to_string();
     expect_exit(&server.client(&["delete", "--prefix", "order:", "--yes"], b""), 0);

@@ -18,7 +18,7 @@ const MANIFEST: &str = include_str!("../../../../../examples/kubernetes/kvstore.
 /// The value of each key of the Secret.
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Runs a command with the names of `$1/hosts` and no others.
-const WITH_NAMES: &str = r#"mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@""#;
+const WITH_PRIVATE_HOSTS: &str = r#"mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@""#;
 
 struct StatefulSet {
     spec: Value,
@@ -102,7 +102,7 @@ impl StatefulSet {
         fs::create_dir_all(volume.join("lost+found")).expect("a directory");
         let mut command = Command::new("unshare");
         command
-            .args(["--user", "--map-root-user", "--mount", "sh", "-c", WITH_NAMES, "pod"])
+            .args(["--user", "--map-root-user", "--mount", "sh", "-c", WITH_PRIVATE_HOSTS, "pod"])
             .arg(self.dir.path());
         command
             .arg(env!("CARGO_BIN_EXE_kvstore"))
@@ -136,7 +136,7 @@ impl StatefulSet {
         assert!(
             self.probe(pod, "startupProbe") && self.probe(pod, "livenessProbe"),
             "the pod would be restarted: {}",
-            pod.server.said()
+            pod.server.log()
         );
         self.probe(pod, "readinessProbe")
     }
@@ -153,7 +153,7 @@ impl StatefulSet {
 }
 
 #[test]
-fn the_cluster_forms_and_finds_together_again_after_no_pod_was_ready() {
+fn cluster_forms_and_recovers_after_no_pod_was_ready() {
     let mut set = StatefulSet::apply(MANIFEST);
     eventually("all pods are ready", || set.reconcile() == 3);
     eventually("a write", || set.succeeds(0, &["put", "k", "v"]));
@@ -167,7 +167,7 @@ fn the_cluster_forms_and_finds_together_again_after_no_pod_was_ready() {
 
 /// What the manifest guards against, which shows that the names of this test do follow readiness.
 #[test]
-fn pods_whose_names_follow_readiness_do_not_find_each_other() {
+fn pods_cannot_find_each_other_if_dns_requires_readiness() {
     let mut set = StatefulSet::apply(
         &MANIFEST.replace("publishNotReadyAddresses: true", "publishNotReadyAddresses: false"),
     );

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::support::running::{DEADLINE, kvstore};
 
 /// A command whose stderr is a file that it takes for the journal.
-fn in_journal(mut command: Command, journal: &Path) -> Command {
+fn with_journal(mut command: Command, journal: &Path) -> Command {
     let file = File::create(journal).expect("a file");
     let metadata = file.metadata().expect("it is there");
     command
@@ -26,7 +26,7 @@ fn in_journal(mut command: Command, journal: &Path) -> Command {
 
 /// `journalctl -p err` found none of the errors, and a banner stood between lines of JSON.
 #[test]
-fn lines_of_the_journal_have_priorities_and_nothing_stands_between_them() {
+fn journal_contains_only_json_lines_with_priorities() {
     let dir = TempDir::new().expect("a directory");
     let (journal, socket) = (dir.path().join("journal"), dir.path().join("notify"));
     let supervisor = UnixDatagram::bind(&socket).expect("a socket");
@@ -36,11 +36,11 @@ fn lines_of_the_journal_have_priorities_and_nothing_stands_between_them() {
         .arg(dir.path().join("data"))
         .env("NOTIFY_SOCKET", &socket)
         .env("KVSTORE_NO_SETTING", "1");
-    let mut server = in_journal(command, &journal).spawn().expect("the server starts");
+    let mut server = with_journal(command, &journal).spawn().expect("the server starts");
 
-    let mut said = [0; 64];
-    let length = supervisor.recv(&mut said).expect("the server says when it is ready");
-    assert_eq!(&said[..length], b"READY=1");
+    let mut notification = [0; 64];
+    let length = supervisor.recv(&mut notification).expect("the server says when it is ready");
+    assert_eq!(&notification[..length], b"READY=1");
     let lines = fs::read_to_string(&journal).expect("text");
     let address = lines
         .split("\"address\":\"")
@@ -69,7 +69,7 @@ fn lines_of_the_journal_have_priorities_and_nothing_stands_between_them() {
 }
 
 #[test]
-fn a_start_that_is_refused_is_an_error_of_the_journal() {
+fn startup_failure_is_logged_with_error_priority() {
     let dir = TempDir::new().expect("a directory");
     let journal = dir.path().join("journal");
     for (name, value) in [
@@ -79,7 +79,7 @@ fn a_start_that_is_refused_is_an_error_of_the_journal() {
     ] {
         let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0"]);
         command.env(name, value);
-        let status = in_journal(command, &journal).status().expect("it ends");
+        let status = with_journal(command, &journal).status().expect("it ends");
         assert!(!status.success());
         let lines = fs::read_to_string(&journal).expect("text");
         assert!(

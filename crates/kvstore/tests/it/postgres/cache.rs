@@ -18,7 +18,7 @@ fn metric(server: &Server, name: &str) -> f64 {
 }
 
 #[test]
-fn two_servers_share_a_cache_and_outlive_it() {
+fn two_servers_share_a_cache_and_survive_its_outage() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) =
         (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
@@ -49,26 +49,26 @@ fn two_servers_share_a_cache_and_outlive_it() {
         (&"off".into(), &"fenced".into())
     );
     assert_eq!(health(&one)["status"], "healthy", "a cache that is off is no illness");
-    redis.start_again().expect("Redis starts");
+    redis.restart().expect("Redis starts");
     eventually("the cache is back", || {
         health(&one)["cache"]["state"] == "on" && health(&other)["cache"]["state"] == "on"
     });
     // Health sees an open fence at once; the log tells it at the keeper's next look.
     for server in [&one, &other] {
-        eventually("the log says so too", || server.said().matches("the cache is on").count() == 2);
+        eventually("the log says so too", || server.log().matches("the cache is on").count() == 2);
     }
     assert_eq!(expect_exit(&other.client(&["get", "k"], b""), 0), "round 4");
     assert_eq!(metric(&one, "kvstore_cache_mismatches_total"), 0.0);
     for server in [one, other] {
-        let said = server.stop();
-        assert_eq!(said.matches("the cache is off").count(), 1, "one line for one outage: {said}");
-        assert_eq!(said.matches("the cache is on").count(), 2, "{said}");
+        let log = server.stop();
+        assert_eq!(log.matches("the cache is off").count(), 1, "one line for one outage: {log}");
+        assert_eq!(log.matches("the cache is on").count(), 2, "{log}");
     }
 }
 
 /// It answered with what the other had replaced, for up to five minutes, and where the other had started first nobody was told.
 #[test]
-fn a_server_without_redis_turns_the_cache_of_another_off() {
+fn server_without_redis_disables_the_cache_on_other_servers() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) =
         (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
@@ -83,24 +83,25 @@ fn a_server_without_redis_turns_the_cache_of_another_off() {
         assert_eq!(expect_exit(&cached.client(&["get", "k"], b""), 0), "old");
         metric(&cached, "kvstore_cache_hits_total") > 0.0
     });
-    let plain = start(&with_redis[..1]);
-    expect_exit(&plain.client(&["put", "k", "new"], b""), 0);
+    let uncached = start(&with_redis[..1]);
+    expect_exit(&uncached.client(&["put", "k", "new"], b""), 0);
     assert_eq!(expect_exit(&cached.client(&["get", "k"], b""), 0), "new");
-    plain.wait_for("other nodes of this store have a Redis cache");
+    uncached.wait_for("other nodes of this store have a Redis cache");
     assert!(
-        health(&plain)["cache"].is_null() && !plain.http_get("/metrics").contains("kvstore_cache_"),
+        health(&uncached)["cache"].is_null()
+            && !uncached.http_get("/metrics").contains("kvstore_cache_"),
         "it has no cache to tell of"
     );
     let later = start(&with_redis);
     eventually("the cache stays closed", || health(&later)["cache"]["state"] == "closed");
-    plain.stop();
+    uncached.stop();
     eventually("the cache opens", || {
         health(&cached)["cache"]["state"] == "on" && health(&later)["cache"]["state"] == "on"
     });
 }
 
 #[test]
-fn a_redis_url_that_can_not_be_used_ends_the_start() {
+fn invalid_redis_url_fails_startup() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let database = postgres.database().expect("a database");
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
@@ -111,7 +112,7 @@ fn a_redis_url_that_can_not_be_used_ends_the_start() {
 }
 
 #[test]
-fn the_embedded_store_says_that_it_needs_no_redis() {
+fn embedded_store_logs_that_redis_url_is_ignored() {
     let dir = TempDir::new().expect("a directory");
     let server =
         Server::start_with(&dir.path().join("data"), &[], &[("REDIS_URL", "redis://127.0.0.1:1")]);
@@ -120,12 +121,12 @@ fn the_embedded_store_says_that_it_needs_no_redis() {
 }
 
 #[test]
-fn the_password_of_redis_is_not_shown() {
+fn config_output_hides_the_redis_password() {
     let mut command = kvstore(&["config"]);
     command.env("REDIS_URL", "redis://user:secret@host:6379/1");
-    let said = expect_exit(&run(command, b""), 0);
+    let output = expect_exit(&run(command, b""), 0);
     assert!(
-        said.contains("redis_url\tredis://user:(hidden)@host:6379/1\tenvironment REDIS_URL"),
-        "{said}"
+        output.contains("redis_url\tredis://user:(hidden)@host:6379/1\tenvironment REDIS_URL"),
+        "{output}"
     );
 }

@@ -24,7 +24,7 @@ fn doctor(url: &str, arguments: &[&str]) -> Output {
 }
 
 /// Each check with its level and what it said, on one line.
-fn lines(output: &Output, code: i32) -> String {
+fn check_lines(output: &Output, code: i32) -> String {
     let document: Value = serde_json::from_str(&expect_exit(output, code)).expect("JSON");
     let checks = document.get("checks").and_then(Value::as_array).expect("a list").iter();
     let field = |check: &Value, name: &str| {
@@ -37,49 +37,51 @@ fn lines(output: &Output, code: i32) -> String {
 }
 
 #[track_caller]
-fn expect(lines: &str, beginning: &str, part: &str) {
+fn assert_has_check(check_lines: &str, prefix: &str, part: &str) {
     assert!(
-        lines.lines().any(|line| line.starts_with(beginning) && line.contains(part)),
-        "{beginning} {part} in {lines}"
+        check_lines.lines().any(|line| line.starts_with(prefix) && line.contains(part)),
+        "{prefix} {part} in {check_lines}"
     );
 }
 
 #[test]
-fn a_database_and_a_redis_are_looked_at() {
+fn doctor_checks_the_database_and_redis() {
     let settings = vec![("max_connections".into(), "30".into())];
     let postgres = Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() })
         .expect("a cluster");
     let url = postgres.database().expect("a database");
     let name = url.rsplit('/').next().expect("a name");
-    let (evicting, roomy) = (
+    let (evicting, unlimited) = (
         Redis::start(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru"]),
         Redis::start(&[]),
     );
-    let (evicting, roomy) = (evicting.expect("Redis starts"), roomy.expect("Redis starts"));
+    let (evicting, unlimited) = (evicting.expect("Redis starts"), unlimited.expect("Redis starts"));
 
-    let said = lines(&doctor(&url, &["--redis-url", &evicting.url()]), 0);
+    let report = check_lines(&doctor(&url, &["--redis-url", &evicting.url()]), 0);
     // On a busy machine it answers too late for an "ok".
-    expect(&said, "database|", "takes the role postgres and answers in");
-    expect(&said, "tables|ok|", "there are none yet; the next start makes them");
-    expect(&said, "rights|ok|", "");
+    assert_has_check(&report, "database|", "takes the role postgres and answers in");
+    assert_has_check(&report, "tables|ok|", "there are none yet; the next start makes them");
+    assert_has_check(&report, "rights|ok|", "");
     // The clusters of tests do not wait for the disk.
-    expect(&said, "commits|warning|", "fsync = on");
-    expect(&said, "pool|ok|", "up to 16 of 30");
-    expect(&said, "db clock|ok|", "");
-    expect(&said, "redis|warning|", "noeviction");
+    assert_has_check(&report, "commits|warning|", "fsync = on");
+    assert_has_check(&report, "pool|ok|", "up to 16 of 30");
+    assert_has_check(&report, "db clock|ok|", "");
+    assert_has_check(&report, "redis|warning|", "noeviction");
     assert!(
-        !said.contains("\ndata|") && !said.contains("\nspace|"),
-        "there is no data directory: {said}"
+        !report.contains("\ndata|") && !report.contains("\nspace|"),
+        "there is no data directory: {report}"
     );
 
     let mut migrate = kvstore(&["migrate", "--storage", "postgres", "--database-url"]);
     migrate.arg(&url);
     expect_exit(&run(migrate, b""), 0);
-    let said =
-        lines(&doctor(&url, &["--redis-url", &roomy.url(), "--database-connections", "100"]), 1);
-    expect(&said, "tables|ok|", "as this version needs");
-    expect(&said, "pool|problem|", "lower --database-connections");
-    expect(&said, "redis|ok|Redis ", "any amount of memory");
+    let report = check_lines(
+        &doctor(&url, &["--redis-url", &unlimited.url(), "--database-connections", "100"]),
+        1,
+    );
+    assert_has_check(&report, "tables|ok|", "as this version needs");
+    assert_has_check(&report, "pool|problem|", "lower --database-connections");
+    assert_has_check(&report, "redis|ok|Redis ", "any amount of memory");
 
     postgres
         .sql(
@@ -87,11 +89,11 @@ fn a_database_and_a_redis_are_looked_at() {
             "CREATE ROLE narrow LOGIN; GRANT SELECT ON ALL TABLES IN SCHEMA public TO narrow",
         )
         .expect("a role");
-    let narrow = url.replace("postgres@", "narrow@");
-    let said = lines(&doctor(&narrow, &["--redis-url", "redis://127.0.0.1:1"]), 1);
-    expect(&said, "rights|problem|", "lacks INSERT on kv, UPDATE on kv, DELETE on kv");
-    expect(&said, "rights|problem|", "USAGE on kv_revision");
-    expect(&said, "redis|warning|", "every read goes to the database");
+    let restricted_url = url.replace("postgres@", "narrow@");
+    let report = check_lines(&doctor(&restricted_url, &["--redis-url", "redis://127.0.0.1:1"]), 1);
+    assert_has_check(&report, "rights|problem|", "lacks INSERT on kv, UPDATE on kv, DELETE on kv");
+    assert_has_check(&report, "rights|problem|", "USAGE on kv_revision");
+    assert_has_check(&report, "redis|warning|", "every read goes to the database");
 
     postgres
         .sql(
@@ -103,21 +105,29 @@ fn a_database_and_a_redis_are_looked_at() {
         .sql("postgres", "ALTER ROLE narrow SET default_transaction_read_only = on")
         .expect("a setting");
     postgres.sql("postgres", "ALTER ROLE narrow CONNECTION LIMIT 9").expect("a limit");
-    let said = lines(&doctor(&narrow, &[]), 1);
-    expect(&said, "database|warning|", "it is read-only");
-    expect(&said, "pool|problem|", "up to 16 of the 9 connections that the role narrow may have");
+    let report = check_lines(&doctor(&restricted_url, &[]), 1);
+    assert_has_check(&report, "database|warning|", "it is read-only");
+    assert_has_check(
+        &report,
+        "pool|problem|",
+        "up to 16 of the 9 connections that the role narrow may have",
+    );
 }
 
 #[test]
-fn a_database_that_can_not_be_reached_is_one_problem_with_advice() {
+fn unreachable_database_is_reported_with_advice() {
     let secret = "postgres://u:secret-word@127.0.0.1:1/d";
-    let said = lines(&doctor(secret, &[]), 1);
-    expect(&said, "database|problem|", "KVSTORE_DATABASE_URL");
-    expect(&said, "database|problem|", "`psql` with the same URL tells more");
-    assert!(!said.contains("secret-word"), "{said}");
+    let report = check_lines(&doctor(secret, &[]), 1);
+    assert_has_check(&report, "database|problem|", "KVSTORE_DATABASE_URL");
+    assert_has_check(&report, "database|problem|", "`psql` with the same URL tells more");
+    assert!(!report.contains("secret-word"), "{report}");
     let postgres = Postgres::shared().expect("a cluster");
-    let said = lines(&doctor(&postgres.url("missing"), &["--postgres-db", "d"]), 1);
-    expect(&said, "settings|problem|", "both KVSTORE_DATABASE_URL and POSTGRES_DB are set");
-    let said = lines(&doctor(&postgres.url("missing"), &[]), 1);
-    expect(&said, "database|problem|", "does not exist");
+    let report = check_lines(&doctor(&postgres.url("missing"), &["--postgres-db", "d"]), 1);
+    assert_has_check(
+        &report,
+        "settings|problem|",
+        "both KVSTORE_DATABASE_URL and POSTGRES_DB are set",
+    );
+    let report = check_lines(&doctor(&postgres.url("missing"), &[]), 1);
+    assert_has_check(&report, "database|problem|", "does not exist");
 }

@@ -31,7 +31,7 @@ fn states(server: &Server) -> Vec<String> {
 }
 
 #[test]
-fn health_tells_how_the_other_nodes_are() {
+fn health_reports_the_state_of_other_nodes() {
     let postgres = Postgres::shared().expect("a cluster");
     let database = postgres.database().expect("a database");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
@@ -51,31 +51,35 @@ fn health_tells_how_the_other_nodes_are() {
         serve(&database, first, &format!("127.0.0.1:{second},http://127.0.0.1:{foreign_port}/"));
     one.wait_for("PostgreSQL replicates the data, and kvstore nothing");
     eventually("the absent node is silent", || states(&one) == ["ready", "silent", "foreign"]);
-    let alone = cluster(&one);
+    let cluster_health = cluster(&one);
     assert_eq!(
-        (&alone["total_nodes"], &alone["healthy_nodes"], &alone["unhealthy_nodes"]),
+        (
+            &cluster_health["total_nodes"],
+            &cluster_health["healthy_nodes"],
+            &cluster_health["unhealthy_nodes"]
+        ),
         (&3.into(), &1.into(), &2.into()),
-        "{alone}"
+        "{cluster_health}"
     );
     assert_eq!(
-        (&alone["replication_enabled"], &alone["required_for_quorum"]),
+        (&cluster_health["replication_enabled"], &cluster_health["required_for_quorum"]),
         (&false.into(), &1.into()),
-        "{alone}"
+        "{cluster_health}"
     );
     assert_eq!(
-        (&alone["has_quorum"], &alone["can_accept_writes"]),
+        (&cluster_health["has_quorum"], &cluster_health["can_accept_writes"]),
         (&true.into(), &true.into()),
-        "{alone}"
+        "{cluster_health}"
     );
     assert_eq!(
-        (&alone["automatic_failover_enabled"], &alone["leader"]),
+        (&cluster_health["automatic_failover_enabled"], &cluster_health["leader"]),
         (&true.into(), &Value::Null),
-        "{alone}"
+        "{cluster_health}"
     );
     assert_eq!(
-        alone["nodes"][1]["url"],
+        cluster_health["nodes"][1]["url"],
         format!("http://127.0.0.1:{second}/kv-store/v1"),
-        "{alone}"
+        "{cluster_health}"
     );
 
     // The form that the other deployment takes.
@@ -97,17 +101,21 @@ fn health_tells_how_the_other_nodes_are() {
     eventually("it is back", || states(&one)[..2] == ["ready", "ready"]);
     other.stop();
     eventually("it is gone", || states(&one)[..2] == ["ready", "silent"]);
-    let said = one.stop();
-    assert_eq!(said.matches("another node can serve").count(), 2, "{said}");
-    assert!(said.contains("another node can't serve"), "{said}");
+    let log = one.stop();
+    assert_eq!(log.matches("another node can serve").count(), 2, "{log}");
+    assert!(log.contains("another node can't serve"), "{log}");
 }
 
 #[test]
-fn a_node_says_of_itself_that_its_database_is_away() {
+fn node_reports_to_its_peers_that_its_database_is_unreachable() {
     let postgres = Postgres::start(kvstore_testkit::PostgresOptions::default()).expect("a cluster");
-    let lively = Postgres::shared().expect("a cluster");
+    let healthy_postgres = Postgres::shared().expect("a cluster");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
-    let one = serve(&lively.database().expect("a database"), first, &format!("127.0.0.1:{second}"));
+    let one = serve(
+        &healthy_postgres.database().expect("a database"),
+        first,
+        &format!("127.0.0.1:{second}"),
+    );
     let other = serve(&postgres.database().expect("a database"), second, "");
     eventually("both serve", || states(&one) == ["ready", "ready"]);
     postgres.stop().expect("an end");
@@ -118,7 +126,7 @@ fn a_node_says_of_itself_that_its_database_is_away() {
 }
 
 #[test]
-fn nodes_that_can_not_be_asked_end_the_start() {
+fn invalid_replica_nodes_fails_startup() {
     let mut command = kvstore(&[
         "serve",
         "--storage",
@@ -131,6 +139,6 @@ fn nodes_that_can_not_be_asked_end_the_start() {
     command.env("REPLICA_NODES", "ftp://node2:8000");
     let output = run(command, b"");
     expect_exit(&output, 2);
-    let said = text(&output.stderr);
-    assert!(said.contains("REPLICA_NODES can't be used") && said.contains("ftp"), "{said}");
+    let log = text(&output.stderr);
+    assert!(log.contains("REPLICA_NODES can't be used") && log.contains("ftp"), "{log}");
 }

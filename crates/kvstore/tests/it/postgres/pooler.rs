@@ -18,7 +18,7 @@ const ROUNDS: usize = 40;
 /// By which they must have ended.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-fn serve(url: &str, more: &[&str]) -> Server {
+fn serve(url: &str, extra_arguments: &[&str]) -> Server {
     let mut command = kvstore(&[
         "serve",
         "--storage",
@@ -28,12 +28,12 @@ fn serve(url: &str, more: &[&str]) -> Server {
         "--database-url",
         url,
     ]);
-    command.args(more);
+    command.args(extra_arguments);
     Server::start_command(command)
 }
 
 /// What `psql` prints by way of the pooler.
-fn ask(postgres: &Postgres, url: &str, sql: &str) -> String {
+fn query_through_pooler(postgres: &Postgres, url: &str, sql: &str) -> String {
     let output = postgres
         .tool("psql")
         .expect("psql")
@@ -44,15 +44,15 @@ fn ask(postgres: &Postgres, url: &str, sql: &str) -> String {
 }
 
 /// What a task of the load was told, beside what it checked at once.
-struct Told {
+struct AcknowledgedWrites {
     /// The last value of each of its keys.
-    own: Vec<(Key, Bytes)>,
+    entries: Vec<(Key, Bytes)>,
     /// How often it counted the shared key up.
-    counted: u64,
+    increments: u64,
 }
 
 /// Whether an error is one that load alone can give: a refusal that says that nothing was applied.
-fn is_put_off(error: &ClientError) -> bool {
+fn is_overload_rejection(error: &ClientError) -> bool {
     error.status() == Some(503) && error.outcome() == WriteOutcome::NotApplied
 }
 
@@ -61,7 +61,7 @@ async fn read(client: &Client, name: &Key) -> Option<Entry> {
     loop {
         match client.get(name).await {
             Err(error) if error.status() == Some(503) => {}
-            answer => return answer.expect("an answer"),
+            result => return result.expect("an answer"),
         }
     }
 }
@@ -71,43 +71,46 @@ fn key(name: &str) -> Key {
 }
 
 /// Writes keys of its own, reads each back through the next node, and counts a key up that all tasks count.
-async fn write_and_count(task: usize, urls: Vec<String>) -> Told {
+async fn write_and_count(task: usize, urls: Vec<String>) -> AcknowledgedWrites {
     let client = |node: usize| {
         Client::new(urls.get(node % urls.len()).expect("a node"), None)
             .expect("a client")
             .with_retries(kvstore_client::Retries::KeyedWrites)
     };
-    let (here, there) = (client(task), client(task + 1));
-    let mut told = Told { own: Vec::new(), counted: 0 };
+    let (node_client, next_node_client) = (client(task), client(task + 1));
+    let mut acknowledged = AcknowledgedWrites { entries: Vec::new(), increments: 0 };
     for round in 0..ROUNDS {
         let (name, value) =
             (key(&format!("own-{task}-{round}")), Bytes::from(format!("{task} {round}")));
-        match here.put(&name, value.clone(), &PutOptions::default()).await {
+        match node_client.put(&name, value.clone(), &PutOptions::default()).await {
             Ok(put) => {
                 assert_eq!((put.created, put.entry.version), (true, 1), "{name} is new");
-                let found = read(&there, &name).await.and_then(|entry| entry.value);
+                let found = read(&next_node_client, &name).await.and_then(|entry| entry.value);
                 assert_eq!(found.as_ref(), Some(&value), "{name} was acknowledged");
-                told.own.push((name, value));
+                acknowledged.entries.push((name, value));
             }
-            Err(error) => assert!(is_put_off(&error), "{name}: {error}"),
+            Err(error) => assert!(is_overload_rejection(&error), "{name}: {error}"),
         }
-        let count = read(&here, &key("count")).await.expect("it is there");
+        let count = read(&node_client, &key("count")).await.expect("it is there");
         let number: u64 = text(&count.value.unwrap_or_default()).parse().expect("a number");
         let options = PutOptions {
             condition: Some(Condition::Revision(count.revision)),
             ..PutOptions::default()
         };
-        match there.put(&key("count"), Bytes::from((number + 1).to_string()), &options).await {
-            Ok(_) => told.counted += 1,
+        match next_node_client
+            .put(&key("count"), Bytes::from((number + 1).to_string()), &options)
+            .await
+        {
+            Ok(_) => acknowledged.increments += 1,
             Err(ClientError::ConditionFailed { .. }) => {}
-            Err(error) => assert!(is_put_off(&error), "the count: {error}"),
+            Err(error) => assert!(is_overload_rejection(&error), "the count: {error}"),
         }
     }
-    told
+    acknowledged
 }
 
 /// Every answer is one that is allowed, and nothing that was acknowledged is lost.
-async fn hold_to_their_answers(urls: Vec<String>) {
+async fn run_writers_and_verify(urls: Vec<String>) {
     let last = Client::new(urls.last().expect("a node"), None)
         .expect("a client")
         .with_retries(kvstore_client::Retries::KeyedWrites);
@@ -116,12 +119,12 @@ async fn hold_to_their_answers(urls: Vec<String>) {
         .expect("an answer");
     let tasks: Vec<_> =
         (0..TASKS).map(|task| tokio::spawn(write_and_count(task, urls.clone()))).collect();
-    let mut counted = 0;
+    let mut increments = 0;
     for task in tasks {
-        let told = task.await.expect("a task");
-        assert!(!told.own.is_empty(), "a task was always refused");
-        counted += told.counted;
-        for (name, value) in told.own {
+        let acknowledged = task.await.expect("a task");
+        assert!(!acknowledged.entries.is_empty(), "a task was always refused");
+        increments += acknowledged.increments;
+        for (name, value) in acknowledged.entries {
             assert_eq!(
                 read(&last, &name).await.and_then(|entry| entry.value),
                 Some(value),
@@ -132,14 +135,14 @@ async fn hold_to_their_answers(urls: Vec<String>) {
     let count = read(&last, &key("count")).await.expect("it is there");
     assert_eq!(
         text(&count.value.unwrap_or_default()),
-        counted.to_string(),
+        increments.to_string(),
         "what was counted up and acknowledged"
     );
-    assert_eq!(count.version, counted + 1, "writes of the count");
+    assert_eq!(count.version, increments + 1, "writes of the count");
 }
 
 #[test]
-fn nodes_share_the_connections_of_a_pooler_and_leave_nothing_on_them() {
+fn nodes_share_pooled_connections_and_leave_no_session_state() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
@@ -154,18 +157,18 @@ fn nodes_share_the_connections_of_a_pooler_and_leave_nothing_on_them() {
     });
     let urls: Vec<_> = nodes.iter().map(|node| node.url.clone()).collect();
     let load: Vec<_> = std::thread::scope(|scope| {
-        let ways = ["a", "f", "e"];
+        let workloads = ["a", "f", "e"];
         let running: Vec<_> = nodes
             .iter()
-            .zip(ways)
-            .map(|(node, way)| {
+            .zip(workloads)
+            .map(|(node, workload)| {
                 scope.spawn(move || {
                     let load = [
                         "bench",
                         "--workload",
-                        way,
+                        workload,
                         "--prefix",
-                        way,
+                        workload,
                         "--records",
                         "300",
                         "--seconds",
@@ -179,7 +182,7 @@ fn nodes_share_the_connections_of_a_pooler_and_leave_nothing_on_them() {
             .collect();
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         runtime.block_on(async {
-            tokio::time::timeout(DEADLINE, hold_to_their_answers(urls))
+            tokio::time::timeout(DEADLINE, run_writers_and_verify(urls))
                 .await
                 .expect("an end in time")
         });
@@ -201,22 +204,22 @@ fn nodes_share_the_connections_of_a_pooler_and_leave_nothing_on_them() {
         "a repeat was written again: {version}"
     );
     for _ in 0..CONNECTIONS {
-        let left = "SELECT count(*) || ' ' || current_setting('statement_timeout') FROM pg_prepared_statements";
+        let leftovers_query = "SELECT count(*) || ' ' || current_setting('statement_timeout') FROM pg_prepared_statements";
         assert_eq!(
-            ask(&postgres, &url, left),
+            query_through_pooler(&postgres, &url, leftovers_query),
             "0 0",
             "statements or settings are left on a connection that others use"
         );
     }
-    let held = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
-    assert_eq!(ask(&postgres, &url, held), "0", "a lock is left");
+    let locks_query = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
+    assert_eq!(query_through_pooler(&postgres, &url, locks_query), "0", "a lock is left");
     for node in nodes {
         node.stop();
     }
 }
 
 #[test]
-fn a_commit_waits_for_the_disk_though_the_role_says_otherwise() {
+fn commits_are_synchronous_even_if_the_role_disables_it() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
@@ -241,7 +244,7 @@ fn a_commit_waits_for_the_disk_though_the_role_says_otherwise() {
 }
 
 #[test]
-fn a_pooler_in_session_mode_needs_no_setting_and_wrong_words_are_refused() {
+fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
     let postgres = Postgres::shared().expect("a cluster");
     let pooler = PgBouncer::start(postgres.port(), PoolMode::Session, 20).expect("a pooler");
     let database = postgres.database().expect("a database");
@@ -270,7 +273,7 @@ fn a_pooler_in_session_mode_needs_no_setting_and_wrong_words_are_refused() {
 }
 
 #[test]
-fn without_the_setting_the_log_says_what_to_give() {
+fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
     let postgres = Postgres::shared().expect("a cluster");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
@@ -294,6 +297,6 @@ fn without_the_setting_the_log_says_what_to_give() {
         }
         let advice =
             "a pooler in transaction mode stands before it; say --database-pooling transaction";
-        one.said().contains(advice) || other.said().contains(advice)
+        one.log().contains(advice) || other.log().contains(advice)
     });
 }

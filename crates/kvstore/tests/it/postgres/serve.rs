@@ -20,13 +20,13 @@ fn serve(url: &str) -> Server {
 }
 
 #[test]
-fn what_one_node_writes_another_reads_and_a_restart_keeps() {
+fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
     let postgres = Postgres::shared().expect("a cluster");
     let url = postgres.database().expect("a database");
     let (first, second) = (serve(&url), serve(&url));
     expect_exit(&first.client(&["put", "k", "v"], b""), 0);
     assert_eq!(expect_exit(&second.client(&["get", "k"], b""), 0), "v");
-    assert!(second.http_get("/readyz").contains("ready"), "{}", second.said());
+    assert!(second.http_get("/readyz").contains("ready"), "{}", second.log());
     assert!(second.http_get("/kv-store/v1/health/").contains("\"backend\":\"postgres\""));
     let stale = second.http_get("/kv-store/v1/kv/k/?consistency=stale");
     assert!(
@@ -39,15 +39,15 @@ fn what_one_node_writes_another_reads_and_a_restart_keeps() {
     );
     first.stop();
     second.stop();
-    let again = serve(&url);
-    assert_eq!(expect_exit(&again.client(&["get", "k"], b""), 0), "v");
-    again.stop();
+    let restarted = serve(&url);
+    assert_eq!(expect_exit(&restarted.client(&["get", "k"], b""), 0), "v");
+    restarted.stop();
 }
 
 #[test]
-fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
+fn permanent_database_errors_fail_startup_and_name_the_setting() {
     let postgres = Postgres::shared().expect("a cluster");
-    let (newer, bare, url) =
+    let (newer, empty_database, url) =
         (database(&postgres), database(&postgres), postgres.database().expect("a database"));
     postgres.sql("postgres", "DROP ROLE IF EXISTS guarded").expect("no role");
     postgres
@@ -73,12 +73,15 @@ fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
     let port = postgres.port();
     let cases = [
         (
-            format!("postgres://guarded:wrong@127.0.0.1:{port}/{bare}"),
+            format!("postgres://guarded:wrong@127.0.0.1:{port}/{empty_database}"),
             "password authentication failed",
         ),
         (format!("postgres://postgres@127.0.0.1:{port}/missing"), "does not exist"),
         (postgres.url(&newer), "use a newer kvstore"),
-        (format!("postgres://guarded:right-password@127.0.0.1:{port}/{bare}"), "kvstore migrate"),
+        (
+            format!("postgres://guarded:right-password@127.0.0.1:{port}/{empty_database}"),
+            "kvstore migrate",
+        ),
         ("postgres://user:secret-word@host:port/x".to_owned(), "can't be read"),
         (format!("postgres://postgres@127.0.0.1:{other_port}/x"), "KVSTORE_DATABASE_URL"),
     ];
@@ -87,20 +90,20 @@ fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
         command.arg(&url);
         let output = run(command, b"");
         expect_exit(&output, 2);
-        let said = text(&output.stderr);
+        let stderr = text(&output.stderr);
         assert!(
-            said.contains(advice) && said.contains("KVSTORE_DATABASE_URL"),
-            "{url} said {said}"
+            stderr.contains(advice) && stderr.contains("KVSTORE_DATABASE_URL"),
+            "{url} said {stderr}"
         );
         assert!(
-            !said.contains("secret-word") && !said.contains("right-password"),
-            "a password is shown: {said}"
+            !stderr.contains("secret-word") && !stderr.contains("right-password"),
+            "a password is shown: {stderr}"
         );
     }
     let mut command = kvstore(&SERVE);
     command.args([&url, "--migrate", "check"]);
-    let said = text(&run(command, b"").stderr);
-    assert!(said.contains("run kvstore migrate"), "{said}");
+    let stderr = text(&run(command, b"").stderr);
+    assert!(stderr.contains("run kvstore migrate"), "{stderr}");
     let mut command = kvstore(&["migrate", "--storage", "postgres", "--database-url"]);
     command.arg(&url);
     assert_eq!(expect_exit(&run(command, b""), 0), "3 migrations ran\n");
@@ -118,12 +121,15 @@ fn a_table_is_not_distributed_without_citus() {
     command.arg(postgres.url(&name));
     let output = run(command, b"");
     expect_exit(&output, 2);
-    let said = text(&output.stderr);
-    assert!(said.contains("lacks the extension citus") && said.lines().count() == 1, "{said}");
-    let made = postgres
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.contains("lacks the extension citus") && stderr.lines().count() == 1,
+        "{stderr}"
+    );
+    let table_count = postgres
         .sql(&name, "SELECT count(*) FROM pg_tables WHERE tablename = 'kv'")
         .expect("a count");
-    assert_eq!(made, "0", "what is refused makes no tables");
+    assert_eq!(table_count, "0", "what is refused makes no tables");
 }
 
 fn database(postgres: &Postgres) -> String {
@@ -132,25 +138,28 @@ fn database(postgres: &Postgres) -> String {
 }
 
 #[test]
-fn a_database_that_is_away_is_waited_for() {
+fn server_waits_for_an_unavailable_database() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
     let url = postgres.database().expect("a database");
     postgres.stop().expect("an end");
     let server = serve(&url);
     assert!(server.http_get("/readyz").contains("503"), "it is ready without its database");
     assert!(server.http_get("/readyz").contains("unreachable"), "{}", server.http_get("/readyz"));
-    let refused = server.http_get("/kv-store/v1/kv/k/");
-    assert!(refused.contains("503") && refused.to_lowercase().contains("retry-after"), "{refused}");
-    postgres.start_again().expect("a start");
+    let rejected = server.http_get("/kv-store/v1/kv/k/");
+    assert!(
+        rejected.contains("503") && rejected.to_lowercase().contains("retry-after"),
+        "{rejected}"
+    );
+    postgres.restart().expect("a start");
     eventually("the server is ready", || server.http_get("/readyz").contains("200 OK"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
 }
 
 #[test]
-fn the_settings_of_a_database_can_be_given_in_parts_and_are_not_shown() {
+fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
     let dir = TempDir::new().expect("a directory");
-    let shown = |environment: &[(&str, &str)]| {
+    let show_config = |environment: &[(&str, &str)]| {
         let mut command = kvstore(&["config", "--storage", "postgres"]);
         command.envs(environment.iter().copied()).current_dir(dir.path());
         expect_exit(&run(command, b""), 0)
@@ -159,8 +168,8 @@ fn the_settings_of_a_database_can_be_given_in_parts_and_are_not_shown() {
         &[("KVSTORE_DATABASE_URL", "postgres://u:secret-word@h/d")][..],
         &[("POSTGRES_PASSWORD", "secret-word")],
     ] {
-        let said = shown(environment);
-        assert!(said.contains("(hidden)") && !said.contains("secret-word"), "{said}");
+        let output = show_config(environment);
+        assert!(output.contains("(hidden)") && !output.contains("secret-word"), "{output}");
     }
     let postgres = Postgres::shared().expect("a cluster");
     let (name, port) = (database(&postgres), postgres.port().to_string());
@@ -177,18 +186,18 @@ fn the_settings_of_a_database_can_be_given_in_parts_and_are_not_shown() {
 }
 
 #[test]
-fn while_all_connections_are_in_use_requests_are_put_off_and_no_restart_is_needed() {
+fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
     let postgres = Postgres::shared().expect("a cluster");
     let database = postgres.database().expect("a database");
-    let link = Proxy::start(postgres.port()).expect("a link");
-    let url = database.replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
+    let proxy = Proxy::start(postgres.port()).expect("a link");
+    let url = database.replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
     let mut command = kvstore(&SERVE);
     command.args([&url, "--database-connections", "2"]);
     let server = Server::start_command(command);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    link.set(Direction::ToClient, Flow::Hold);
-    let answers: Vec<_> = std::thread::scope(|scope| {
-        let asked: Vec<_> = (0..12)
+    proxy.set(Direction::ToClient, Flow::Hold);
+    let responses: Vec<_> = std::thread::scope(|scope| {
+        let requests: Vec<_> = (0..12)
             .map(|number| {
                 scope.spawn({
                     let server = &server;
@@ -196,16 +205,19 @@ fn while_all_connections_are_in_use_requests_are_put_off_and_no_restart_is_neede
                 })
             })
             .collect();
-        asked.into_iter().map(|asking| asking.join().expect("an answer")).collect()
+        requests.into_iter().map(|request| request.join().expect("an answer")).collect()
     });
-    for answer in &answers {
-        let head = answer.to_lowercase();
-        assert!(head.starts_with("http/1.1 503") && head.contains("retry-after:"), "{answer}");
+    for response in &responses {
+        let lowercase = response.to_lowercase();
+        assert!(
+            lowercase.starts_with("http/1.1 503") && lowercase.contains("retry-after:"),
+            "{response}"
+        );
     }
     // Pages share no connection, as reads of single keys do.
     let in_use = r#""reason":"database_busy""#;
-    assert!(answers.iter().any(|answer| answer.contains(in_use)), "{answers:?}");
-    link.heal();
+    assert!(responses.iter().any(|response| response.contains(in_use)), "{responses:?}");
+    proxy.heal();
     eventually("it serves again", || server.http_get("/kv-store/v1/kv/k/").contains("200 OK"));
     expect_exit(&server.client(&["put", "k", "again"], b""), 0);
     server.stop();
@@ -228,8 +240,8 @@ fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
             let node = &nodes[client % 2];
             scope.spawn(move || {
                 for _ in 0..20 {
-                    let answer = node.http_get("/kv-store/v1/kv/?limit=10");
-                    assert!(answer.contains("200 OK"), "{answer}");
+                    let response = node.http_get("/kv-store/v1/kv/?limit=10");
+                    assert!(response.contains("200 OK"), "{response}");
                 }
             });
         }
@@ -244,7 +256,7 @@ fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
 }
 
 #[test]
-fn a_read_only_database_is_served_and_health_says_so() {
+fn read_only_database_serves_reads_and_is_reported_in_health() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
     let server = serve(&postgres.url("postgres"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
@@ -256,7 +268,7 @@ fn a_read_only_database_is_served_and_health_says_so() {
     let later = serve(&postgres.url("postgres"));
     for server in [server, later] {
         assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
-        assert!(server.http_get("/readyz").contains("200 OK"), "{}", server.said());
+        assert!(server.http_get("/readyz").contains("200 OK"), "{}", server.log());
         let health = server.http_get("/kv-store/v1/health/");
         assert!(
             health.contains("degraded")
@@ -264,8 +276,8 @@ fn a_read_only_database_is_served_and_health_says_so() {
                 && health.contains("problem"),
             "{health}"
         );
-        let refused = text(&server.client(&["put", "k", "w"], b"").stderr);
-        assert!(refused.contains("read-only"), "{refused}");
+        let rejected = text(&server.client(&["put", "k", "w"], b"").stderr);
+        assert!(rejected.contains("read-only"), "{rejected}");
         server.stop();
     }
 }

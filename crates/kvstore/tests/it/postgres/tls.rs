@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use kvstore_testkit::{Authority, Postgres, PostgresOptions, Redis, free_port};
+use kvstore_testkit::{Postgres, PostgresOptions, Redis, TestCa, free_port};
 use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 /// A cluster whose certificate is for `localhost` alone.
-fn secure(authority: &Authority) -> Postgres {
-    let certificate = Some(authority.issue(&["localhost"]).expect("a certificate"));
+fn start_postgres_with_tls(ca: &TestCa) -> Postgres {
+    let certificate = Some(ca.issue(&["localhost"]).expect("a certificate"));
     Postgres::start(PostgresOptions { certificate, ..PostgresOptions::default() })
         .expect("a cluster")
 }
@@ -33,23 +33,24 @@ fn is_encrypted(postgres: &Postgres) -> Option<bool> {
 }
 
 #[test]
-fn each_sslmode_takes_and_refuses_what_it_does_with_libpq() {
-    let (ours, other) =
-        (Authority::new().expect("an authority"), Authority::new().expect("an authority"));
-    let postgres = secure(&ours);
+fn each_sslmode_behaves_as_in_libpq() {
+    let (trusted, other) =
+        (TestCa::new().expect("an authority"), TestCa::new().expect("an authority"));
+    let postgres = start_postgres_with_tls(&trusted);
     let plain = Postgres::shared().expect("a cluster");
     let (port, plain_port) = (postgres.port(), plain.port());
-    let (ours, other) = (ours.file().display().to_string(), other.file().display().to_string());
+    let (trusted, other) =
+        (trusted.file().display().to_string(), other.file().display().to_string());
     let at =
         |host: &str, query: &str| format!("postgres://postgres@{host}:{port}/postgres?{query}");
     for url in [
         at("127.0.0.1", "sslmode=require"),
         at("127.0.0.1", "sslmode=prefer"),
         at("127.0.0.1", "sslmode=disable"),
-        at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={ours}")),
-        at("localhost", &format!("sslmode=verify-full&sslrootcert={ours}")),
+        at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={trusted}")),
+        at("localhost", &format!("sslmode=verify-full&sslrootcert={trusted}")),
         format!(
-            "host=localhost port={port} user=postgres sslmode=verify-full sslrootcert='{ours}'"
+            "host=localhost port={port} user=postgres sslmode=verify-full sslrootcert='{trusted}'"
         ),
         format!(
             "host={} port={port} user=postgres sslmode=require",
@@ -59,16 +60,22 @@ fn each_sslmode_takes_and_refuses_what_it_does_with_libpq() {
     ] {
         migrate(&[("KVSTORE_DATABASE_URL", &url)]).expect(&url);
     }
-    let authority = "of no authority that is trusted here";
+    let untrusted_ca_message = "of no authority that is trusted here";
     for (url, reason) in [
-        (at("127.0.0.1", &format!("sslmode=verify-full&sslrootcert={ours}")), "for another name"),
-        (at("localhost", &format!("sslmode=verify-full&sslrootcert={other}")), authority),
-        (at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={other}")), authority),
-        (at("127.0.0.1", &format!("sslmode=require&sslrootcert={other}")), authority),
-        (at("localhost", "sslmode=verify-full"), authority),
+        (
+            at("127.0.0.1", &format!("sslmode=verify-full&sslrootcert={trusted}")),
+            "for another name",
+        ),
+        (
+            at("localhost", &format!("sslmode=verify-full&sslrootcert={other}")),
+            untrusted_ca_message,
+        ),
+        (at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={other}")), untrusted_ca_message),
+        (at("127.0.0.1", &format!("sslmode=require&sslrootcert={other}")), untrusted_ca_message),
+        (at("localhost", "sslmode=verify-full"), untrusted_ca_message),
         (at("localhost", "sslmode=verify-ca&sslrootcert=system"), "needs sslmode=verify-full"),
-        (at("localhost", "sslmode=verify-full&sslrootcert=system"), authority),
-        (at("127.0.0.1", &format!("sslrootcert={ours}")), "for another name"),
+        (at("localhost", "sslmode=verify-full&sslrootcert=system"), untrusted_ca_message),
+        (at("127.0.0.1", &format!("sslrootcert={trusted}")), "for another name"),
         (
             at("localhost", "sslmode=verify-full&sslrootcert=/nowhere.pem"),
             "/nowhere.pem can't be used",
@@ -83,12 +90,12 @@ fn each_sslmode_takes_and_refuses_what_it_does_with_libpq() {
             "takes no TLS",
         ),
     ] {
-        let said = migrate(&[("KVSTORE_DATABASE_URL", &url)]).expect_err(&url);
+        let message = migrate(&[("KVSTORE_DATABASE_URL", &url)]).expect_err(&url);
         assert!(
-            said.contains(reason)
-                && said.contains("KVSTORE_DATABASE_URL")
-                && said.lines().count() == 1,
-            "{url} said {said}"
+            message.contains(reason)
+                && message.contains("KVSTORE_DATABASE_URL")
+                && message.lines().count() == 1,
+            "{url} said {message}"
         );
     }
     let port = port.to_string();
@@ -100,16 +107,19 @@ fn each_sslmode_takes_and_refuses_what_it_does_with_libpq() {
             ("POSTGRES_SSLROOTCERT", roots),
         ]
     };
-    migrate(&parts(&ours)).expect("the authority is the right one");
-    let said = migrate(&parts(&other)).expect_err("the authority is another one");
-    assert!(said.contains(authority) && said.contains("POSTGRES_SSLROOTCERT"), "{said}");
+    migrate(&parts(&trusted)).expect("the authority is the right one");
+    let message = migrate(&parts(&other)).expect_err("the authority is another one");
+    assert!(
+        message.contains(untrusted_ca_message) && message.contains("POSTGRES_SSLROOTCERT"),
+        "{message}"
+    );
 }
 
 #[test]
-fn a_server_speaks_tls_to_its_database_and_refuses_to_start_without() {
-    let (ours, other) =
-        (Authority::new().expect("an authority"), Authority::new().expect("an authority"));
-    let postgres = secure(&ours);
+fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
+    let (trusted, other) =
+        (TestCa::new().expect("an authority"), TestCa::new().expect("an authority"));
+    let postgres = start_postgres_with_tls(&trusted);
     let serve = |query: &str| {
         let mut command = kvstore(&[
             "serve",
@@ -122,7 +132,7 @@ fn a_server_speaks_tls_to_its_database_and_refuses_to_start_without() {
         command.arg(format!("postgres://postgres@localhost:{}/postgres?{query}", postgres.port()));
         command
     };
-    let verified = format!("sslmode=verify-full&sslrootcert={}", ours.file().display());
+    let verified = format!("sslmode=verify-full&sslrootcert={}", trusted.file().display());
     for (query, encrypted) in [(verified.as_str(), true), ("", true), ("sslmode=disable", false)] {
         let server = Server::start_command(serve(query));
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
@@ -153,13 +163,13 @@ fn a_server_speaks_tls_to_its_database_and_refuses_to_start_without() {
 }
 
 #[test]
-fn rediss_speaks_tls_to_redis_or_leaves_the_cache_off() {
-    let (ours, other) =
-        (Authority::new().expect("an authority"), Authority::new().expect("an authority"));
-    let (folder, port) = (TempDir::new().expect("a folder"), free_port().expect("a port"));
-    let (certificate, key) = ours
+fn rediss_uses_tls_or_disables_the_cache() {
+    let (trusted, other) =
+        (TestCa::new().expect("an authority"), TestCa::new().expect("an authority"));
+    let (dir, port) = (TempDir::new().expect("a folder"), free_port().expect("a port"));
+    let (certificate, key) = trusted
         .issue(&["127.0.0.1"])
-        .and_then(|issued| issued.write_to(folder.path()))
+        .and_then(|issued| issued.write_to(dir.path()))
         .expect("files");
     let (certificate, key) = (certificate.display().to_string(), key.display().to_string());
     let tls = [
@@ -176,7 +186,7 @@ fn rediss_speaks_tls_to_redis_or_leaves_the_cache_off() {
         .expect("Redis starts");
     let postgres = Postgres::shared().expect("a cluster");
     let database = postgres.database().expect("a database");
-    let command = |url: &str, file: &Authority| {
+    let command = |url: &str, file: &TestCa| {
         let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
         command
             .envs([("KVSTORE_DATABASE_URL", &*database), ("REDIS_URL", url)])
@@ -184,7 +194,7 @@ fn rediss_speaks_tls_to_redis_or_leaves_the_cache_off() {
         command
     };
     let url = format!("rediss://127.0.0.1:{port}");
-    let server = Server::start_command(command(&url, &ours));
+    let server = Server::start_command(command(&url, &trusted));
     server.wait_for("the cache is on");
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     eventually("reads are answered by the cache", || {
@@ -197,11 +207,11 @@ fn rediss_speaks_tls_to_redis_or_leaves_the_cache_off() {
     server.stop();
 
     let server = Server::start_command(command(&url, &other));
-    let said = server.wait_for("the cache is off");
+    let message = server.wait_for("the cache is off");
     assert!(
-        said.contains("of no authority that is trusted here")
-            && said.contains("KVSTORE_REDIS_CA_FILE"),
-        "{said}"
+        message.contains("of no authority that is trusted here")
+            && message.contains("KVSTORE_REDIS_CA_FILE"),
+        "{message}"
     );
     assert_eq!(
         expect_exit(&server.client(&["get", "k"], b""), 0),
@@ -214,9 +224,9 @@ fn rediss_speaks_tls_to_redis_or_leaves_the_cache_off() {
         ("redis://127.0.0.1:1", "not a rediss:// one"),
         ("rediss://127.0.0.1:1/#insecure", "#insecure is not taken"),
     ] {
-        let output = run(command(url, &ours), b"");
+        let output = run(command(url, &trusted), b"");
         expect_exit(&output, 2);
-        let said = text(&output.stderr);
-        assert!(said.contains(reason) && said.contains("REDIS_URL"), "{said}");
+        let message = text(&output.stderr);
+        assert!(message.contains(reason) && message.contains("REDIS_URL"), "{message}");
     }
 }

@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use kvstore_testkit::Authority;
+use kvstore_testkit::TestCa;
 use tempfile::TempDir;
 
-use super::wire::{LISTEN, Wire, begins, port, words};
+use super::wire::{LISTEN, RespClient, assert_starts_with, port, split_command};
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
-fn guarded(dir: &TempDir) -> Server {
+fn start_with_root_token(dir: &TempDir) -> Server {
     Server::start_with(
         &dir.path().join("data"),
         &[&LISTEN[..], &["--log", "info,requests=debug"]].concat(),
@@ -25,17 +25,17 @@ fn token(server: &Server, arguments: &str) -> String {
     expect_exit(&run(command, b""), 0).trim().to_owned()
 }
 
-fn signed_in(server: &Server, token: &str) -> Wire {
-    let mut wire = Wire::to(server);
-    assert_eq!(wire.ask(&format!("AUTH {token}")), "+OK");
+fn authenticate(server: &Server, token: &str) -> RespClient {
+    let mut wire = RespClient::connect(server);
+    assert_eq!(wire.query(&format!("AUTH {token}")), "+OK");
     wire
 }
 
 #[test]
 fn nothing_is_served_without_a_token_and_none_is_logged() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
-    let mut wire = Wire::to(&server);
+    let server = start_with_root_token(&dir);
+    let mut wire = RespClient::connect(&server);
     for command in [
         "GET k",
         "SET k 1",
@@ -47,42 +47,42 @@ fn nothing_is_served_without_a_token_and_none_is_logged() {
         "EVAL return(1) 0",
         "HELLO 3",
     ] {
-        begins(&wire.ask(command), "-NOAUTH");
+        assert_starts_with(&wire.query(command), "-NOAUTH");
     }
     for command in ["AUTH wrong", "AUTH other first-secret", "HELLO 3 AUTH default wrong"] {
-        begins(&wire.ask(command), "-WRONGPASS");
+        assert_starts_with(&wire.query(command), "-WRONGPASS");
     }
     wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000\r\n").expect("sent");
-    begins(&wire.rest(), "-ERR Protocol error");
-    let mut wire = Wire::to(&server);
-    let replies = wire.ask(&format!(
+    assert_starts_with(&wire.read_to_end(), "-ERR Protocol error");
+    let mut wire = RespClient::connect(&server);
+    let replies = wire.query(&format!(
         "HELLO 3 AUTH default first-secret; SET k {}; RESET; GET k",
         "private".repeat(10_000)
     ));
     assert!(replies.ends_with("]; +OK; +RESET; -NOAUTH Authentication required."), "{replies}");
-    let said = server.stop();
+    let log = server.stop();
     assert!(
-        said.contains(r#""command":"set""#)
-            && !said.contains("first-secret")
-            && !said.contains("private"),
-        "{said}"
+        log.contains(r#""command":"set""#)
+            && !log.contains("first-secret")
+            && !log.contains("private"),
+        "{log}"
     );
 }
 
 #[test]
-fn a_token_reaches_its_prefixes_alone_until_it_is_revoked() {
+fn token_can_access_only_its_prefixes_until_it_is_revoked() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
+    let server = start_with_root_token(&dir);
     let secret = token(
         &server,
         "create web --rights read,write --prefix web: --prefix db1:w --prefix pubsub:web.",
     );
-    let (mut admin, mut web, mut listener) = (
-        signed_in(&server, "first-secret"),
-        signed_in(&server, &secret),
-        signed_in(&server, &secret),
+    let (mut admin, mut web, mut subscriber) = (
+        authenticate(&server, "first-secret"),
+        authenticate(&server, &secret),
+        authenticate(&server, &secret),
     );
-    assert_eq!(admin.ask("MSET other 1 web:a 1 db1:w 1 db1:x 1"), "+OK");
+    assert_eq!(admin.query("MSET other 1 web:a 1 db1:w 1 db1:x 1"), "+OK");
     for command in [
         "GET other",
         "MGET web:a other",
@@ -91,7 +91,7 @@ fn a_token_reaches_its_prefixes_alone_until_it_is_revoked() {
         "RENAME web:a other",
         "COPY other web:b",
     ] {
-        begins(&web.ask(command), "-NOPERM");
+        assert_starts_with(&web.query(command), "-NOPERM");
     }
     for command in [
         "TTL other",
@@ -101,56 +101,56 @@ fn a_token_reaches_its_prefixes_alone_until_it_is_revoked() {
         "SUBSCRIBE news",
         "HGETALL other",
     ] {
-        begins(&web.ask(command), "-NOPERM");
+        assert_starts_with(&web.query(command), "-NOPERM");
     }
-    begins(&web.ask(&format!("DEL {}other", "web:a ".repeat(2_000))), "-NOPERM");
+    assert_starts_with(&web.query(&format!("DEL {}other", "web:a ".repeat(2_000))), "-NOPERM");
     for command in [
         "COPY web:a web:a DB 2",
         "EVAL return(redis.call('GET','other')) 1 other",
         "EVAL return(redis.call('PUBLISH','news',1)) 0",
     ] {
-        begins(&web.ask(command), "-NOPERM");
+        assert_starts_with(&web.query(command), "-NOPERM");
     }
     assert_eq!(web.eval("return redis.call('KEYS', '*')"), "[web:a]");
     assert_eq!(
-        web.ask("INFO keyspace"),
+        web.query("INFO keyspace"),
         "# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=0,avg_ttl=0\r\n"
     );
-    begins(
+    assert_starts_with(
         &web.eval("redis.call('SET', 'web:b', 1) return redis.pcall('GET', 'other')"),
         "-NOPERM",
     );
-    begins(
-        &web.ask("UNWATCH; MULTI; SET web:b 1; SET other 2; EXEC"),
+    assert_starts_with(
+        &web.query("UNWATCH; MULTI; SET web:b 1; SET other 2; EXEC"),
         "+OK; +OK; +QUEUED; +QUEUED; -NOPERM",
     );
     assert_eq!(
-        web.ask("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB"),
+        web.query("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB"),
         "[web:a]; [0 [web:a]]; :1; web:a; +OK"
     );
-    assert_eq!(admin.ask("MGET other web:a db1:w"), "[1 nil 1]");
-    assert_eq!(web.ask("FLUSHALL"), "+OK");
-    assert_eq!(admin.ask("MGET other web:a web:b db1:w db1:x"), "[1 nil nil nil 1]");
-    assert_eq!(web.ask("CLIENT LIST").lines().count(), 2, "the connections of its own token");
+    assert_eq!(admin.query("MGET other web:a db1:w"), "[1 nil 1]");
+    assert_eq!(web.query("FLUSHALL"), "+OK");
+    assert_eq!(admin.query("MGET other web:a web:b db1:w db1:x"), "[1 nil nil nil 1]");
+    assert_eq!(web.query("CLIENT LIST").lines().count(), 2, "the connections of its own token");
 
-    assert_eq!(listener.ask("PSUBSCRIBE *"), "[psubscribe * :1]");
-    assert_eq!(admin.ask("PUBLISH news hidden; PUBLISH web.news seen"), ":0; :1");
-    assert_eq!(listener.next(), "[pmessage * web.news seen]");
-    assert_eq!(web.ask("MULTI; SET web:late 1"), "+OK; +QUEUED");
+    assert_eq!(subscriber.query("PSUBSCRIBE *"), "[psubscribe * :1]");
+    assert_eq!(admin.query("PUBLISH news hidden; PUBLISH web.news seen"), ":0; :1");
+    assert_eq!(subscriber.next(), "[pmessage * web.news seen]");
+    assert_eq!(web.query("MULTI; SET web:late 1"), "+OK; +QUEUED");
     token(&server, "revoke web");
-    assert_eq!(listener.rest(), "");
-    begins(&web.ask("EXEC"), "-EXECABORT Transaction discarded because of: NOAUTH");
-    begins(&web.ask("GET web:a"), "-NOAUTH");
-    assert_eq!(admin.ask("GET web:late"), "nil");
+    assert_eq!(subscriber.read_to_end(), "");
+    assert_starts_with(&web.query("EXEC"), "-EXECABORT Transaction discarded because of: NOAUTH");
+    assert_starts_with(&web.query("GET web:a"), "-NOAUTH");
+    assert_eq!(admin.query("GET web:late"), "nil");
 }
 
 #[test]
-fn reading_and_writing_are_rights_of_their_own() {
+fn read_and_write_permissions_are_independent() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
-    let mut writer = signed_in(&server, &token(&server, "create writer --rights write"));
-    let mut reader = signed_in(&server, &token(&server, "create reader --rights read"));
-    assert_eq!(writer.ask("SET k secret NX; EXPIRE k 100; SET j 1; DEL j"), "+OK; :1; +OK; :1");
+    let server = start_with_root_token(&dir);
+    let mut writer = authenticate(&server, &token(&server, "create writer --rights write"));
+    let mut reader = authenticate(&server, &token(&server, "create reader --rights read"));
+    assert_eq!(writer.query("SET k secret NX; EXPIRE k 100; SET j 1; DEL j"), "+OK; :1; +OK; :1");
     for command in [
         "GET k",
         "GETSET k x",
@@ -161,34 +161,41 @@ fn reading_and_writing_are_rights_of_their_own() {
         "KEYS *",
         "RENAME k j",
     ] {
-        begins(&writer.ask(command), "-NOPERM");
+        assert_starts_with(&writer.query(command), "-NOPERM");
     }
     for command in ["SET k x", "DEL k", "GETEX k PERSIST", "FLUSHDB", "HSET h a b"] {
-        begins(&reader.ask(command), "-NOPERM");
+        assert_starts_with(&reader.query(command), "-NOPERM");
     }
-    assert_eq!(reader.ask("GET k"), "secret");
+    assert_eq!(reader.query("GET k"), "secret");
 }
 
 /// Were MULTI or SELECT refused, the commands behind them would run one by one, or in another database.
 #[test]
-fn each_command_counts_for_the_rate_but_multi_and_select() {
+fn rate_limit_applies_to_all_commands_except_multi_and_select() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
-    let mut slow = signed_in(&server, &token(&server, "create slow --rights read,write --rate 5"));
+    let server = start_with_root_token(&dir);
+    let mut slow =
+        authenticate(&server, &token(&server, "create slow --rights read,write --rate 5"));
     let replies = slow
-        .pipeline(&[vec![words("INCR n"); 1_000], vec![words("SELECT 1"), words("MULTI")]].concat())
+        .pipeline(
+            &[
+                vec![split_command("INCR n"); 1_000],
+                vec![split_command("SELECT 1"), split_command("MULTI")],
+            ]
+            .concat(),
+        )
         .expect("replies");
     let count =
         |start: &str| replies.iter().filter(|reply| reply.to_string().starts_with(start)).count();
     assert!(count(":") >= 5 && count("-TRYAGAIN") > 500, "{replies:?}");
     assert_eq!((count(":") + count("-TRYAGAIN"), count("+OK")), (1_000, 2));
-    assert_eq!(signed_in(&server, "first-secret").ask("GET n"), count(":").to_string());
+    assert_eq!(authenticate(&server, "first-secret").query("GET n"), count(":").to_string());
 }
 
 #[test]
-fn redis_cli_speaks_tls_with_the_server() {
+fn redis_cli_connects_over_tls() {
     let (dir, authority) =
-        (TempDir::new().expect("a directory"), Authority::new().expect("an authority"));
+        (TempDir::new().expect("a directory"), TestCa::new().expect("an authority"));
     let (certificate, key) = authority
         .issue(&["127.0.0.1"])
         .and_then(|issued| issued.write_to(dir.path()))
@@ -205,44 +212,44 @@ fn redis_cli_speaks_tls_with_the_server() {
         expect_exit(&run(cli, b"SETRANGE k 300000 x\nGET k\nSTRLEN k\n"), 0).replace('\0', ""),
         "300001\nx\n300001\n"
     );
-    begins(&Wire::to(&server).ask("PING"), "-ERR this port speaks TLS");
+    assert_starts_with(&RespClient::connect(&server).query("PING"), "-ERR this port speaks TLS");
 }
 
 #[test]
-fn listings_end_for_a_prefix_inside_another_database() {
+fn listings_terminate_for_a_prefix_inside_another_database() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
+    let server = start_with_root_token(&dir);
     let mut app =
-        signed_in(&server, &token(&server, "create app --rights read,write --prefix db1:app:"));
-    app.ask("SELECT 1");
+        authenticate(&server, &token(&server, "create app --rights read,write --prefix db1:app:"));
+    app.query("SELECT 1");
     app.fill((0..10_002).map(|number| format!("app:{number}")));
     assert_eq!(
-        signed_in(&server, "first-secret").ask("KEYS db1:app:*; SCAN 0 MATCH db1:app:*"),
+        authenticate(&server, "first-secret").query("KEYS db1:app:*; SCAN 0 MATCH db1:app:*"),
         "[]; [0 []]"
     );
-    assert_eq!(app.ask("INFO keyspace"), "# Keyspace\r\ndb1:keys=10002,expires=0,avg_ttl=0\r\n");
-    assert_eq!(app.ask("FLUSHALL; DBSIZE"), "+OK; :0");
+    assert_eq!(app.query("INFO keyspace"), "# Keyspace\r\ndb1:keys=10002,expires=0,avg_ttl=0\r\n");
+    assert_eq!(app.query("FLUSHALL; DBSIZE"), "+OK; :0");
 }
 
 #[test]
-fn the_number_of_a_message_grants_no_access_to_its_channel() {
+fn message_sequence_number_does_not_grant_channel_access() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
+    let server = start_with_root_token(&dir);
     let secret = token(&server, "create one --rights read,write --prefix pubsub:user:1");
     let (mut admin, mut publisher, mut subscriber) = (
-        signed_in(&server, "first-secret"),
-        signed_in(&server, &secret),
-        signed_in(&server, &secret),
+        authenticate(&server, "first-secret"),
+        authenticate(&server, &secret),
+        authenticate(&server, &secret),
     );
-    let replies = publisher.ask("PUBLISH user:1 allowed; PUBLISH user forged");
-    begins(&replies, ":0; -NOPERM");
+    let replies = publisher.query("PUBLISH user:1 allowed; PUBLISH user forged");
+    assert_starts_with(&replies, ":0; -NOPERM");
     let mut put = kvstore(&["put", "pubsub:user:1", "forged"]);
     put.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", &secret);
     let error = text(&run(put, b"").stderr);
     assert!(error.contains(r#"write is missing for "pubsub:user:""#), "{error}");
-    subscriber.ask("PSUBSCRIBE *");
+    subscriber.query("PSUBSCRIBE *");
     assert_eq!(
-        admin.ask("PUBLISH other first; PUBLISH user secret; PUBLISH user:1 own"),
+        admin.query("PUBLISH other first; PUBLISH user secret; PUBLISH user:1 own"),
         ":0; :0; :1"
     );
     assert_eq!(subscriber.next(), "[pmessage * user:1 own]");
@@ -251,7 +258,7 @@ fn the_number_of_a_message_grants_no_access_to_its_channel() {
 #[test]
 fn only_a_token_for_all_keys_flushes_the_scripts() {
     let dir = TempDir::new().expect("a directory");
-    let server = guarded(&dir);
+    let server = start_with_root_token(&dir);
     for (number, (permissions, reply)) in [
         ("read", "-NOPERM"),
         ("read,write --prefix app:", "-NOPERM"),
@@ -261,12 +268,12 @@ fn only_a_token_for_all_keys_flushes_the_scripts() {
     .into_iter()
     .enumerate()
     {
-        begins(
-            &signed_in(
+        assert_starts_with(
+            &authenticate(
                 &server,
                 &token(&server, &format!("create t{number} --rights {permissions}")),
             )
-            .ask("SCRIPT FLUSH"),
+            .query("SCRIPT FLUSH"),
             reply,
         );
     }

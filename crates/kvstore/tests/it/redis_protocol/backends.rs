@@ -11,7 +11,7 @@ use kvstore_testkit::{Postgres, PostgresOptions};
 use super::{
     differential::compare,
     durability::transfer,
-    wire::{LISTEN, Reply, Wire, begins, port, words},
+    wire::{LISTEN, Reply, RespClient, assert_starts_with, port, split_command},
 };
 use crate::support::{
     cluster_nodes::Nodes,
@@ -21,10 +21,10 @@ use crate::support::{
 /// Each node counts one key, and transfers between two others. An increment never fails; a transaction that does applies nothing.
 fn nodes_share_keys(servers: &[Server]) {
     let transfers: usize = thread::scope(|scope| {
-        let clients = servers.iter().map(Wire::to).map(|mut wire| {
+        let clients = servers.iter().map(RespClient::connect).map(|mut wire| {
             scope.spawn(move || {
                 let step = |step: &usize| {
-                    begins(&wire.ask("INCR counter"), ":");
+                    assert_starts_with(&wire.query("INCR counter"), ":");
                     let reply = wire
                         .pipeline(&transfer(*step, "from", "to"))
                         .expect("replies")
@@ -42,22 +42,22 @@ fn nodes_share_keys(servers: &[Server]) {
         clients.collect::<Vec<_>>().into_iter().map(|client| client.join().expect("a client")).sum()
     });
     for server in servers {
-        let mut wire = Wire::to(server);
+        let mut wire = RespClient::connect(server);
         assert_eq!(
-            wire.ask("GET counter; GET from; GET to"),
+            wire.query("GET counter; GET from; GET to"),
             format!("{}; -{transfers}; {transfers}", servers.len() * 30)
         );
         assert_eq!(
-            wire.ask("SET brief 1 PX 50; SET dated 1 PXAT 4102444800001; PEXPIRETIME dated"),
+            wire.query("SET brief 1 PX 50; SET dated 1 PXAT 4102444800001; PEXPIRETIME dated"),
             "+OK; +OK; :4102444800001"
         );
-        eventually("the key expires", || wire.ask("GET brief") == "nil");
+        eventually("the key expires", || wire.query("GET brief") == "nil");
     }
 }
 
 /// A loaded machine makes a cluster elect, which refuses commands or leaves their outcome unknown. A part that fails is repeated, only
 /// where there was an election meanwhile.
-fn without_election(servers: &[Server], part: impl Fn()) {
+fn retry_on_election(servers: &[Server], part: impl Fn()) {
     let terms = || -> Vec<String> {
         let term = |metrics: String| {
             metrics
@@ -68,17 +68,17 @@ fn without_election(servers: &[Server], part: impl Fn()) {
         };
         servers.iter().map(|server| term(server.http_get("/metrics"))).collect()
     };
-    for tries in 1.. {
+    for attempt in 1.. {
         for server in servers {
             eventually("the node writes", || {
-                Wire::to(server).ask("SET ready 1 PX 100001; FLUSHALL; GET ready")
+                RespClient::connect(server).query("SET ready 1 PX 100001; FLUSHALL; GET ready")
                     == "+OK; +OK; nil"
             });
         }
         let before = terms();
         match catch_unwind(AssertUnwindSafe(&part)) {
             Ok(()) => return,
-            Err(failure) if tries == 5 || terms() == before => resume_unwind(failure),
+            Err(failure) if attempt == 5 || terms() == before => resume_unwind(failure),
             Err(_) => {}
         }
     }
@@ -88,17 +88,17 @@ fn without_election(servers: &[Server], part: impl Fn()) {
 /// the same counter until all limiters have finished.
 fn pipelined_commands_do_not_conflict(servers: &[Server]) {
     const ROUNDS: usize = 10;
-    let limiter = |(number, mut wire): (usize, Wire)| {
+    let limiter = |(number, mut wire): (usize, RespClient)| {
         for _ in 0..ROUNDS {
-            let replies = wire.ask(&format!("SET own:{number} 1; INCR hits; EXPIRE hits 600"));
+            let replies = wire.query(&format!("SET own:{number} 1; INCR hits; EXPIRE hits 600"));
             assert!(replies.starts_with("+OK; :") && replies.ends_with("; :1"), "{replies}");
         }
     };
     let is_running = AtomicBool::new(true);
-    let competitor = |mut wire: Wire| {
+    let competitor = |mut wire: RespClient| {
         (0..)
             .take_while(|_| is_running.load(Ordering::Relaxed))
-            .inspect(|_: &usize| begins(&wire.ask("INCR hits"), ":"))
+            .inspect(|_: &usize| assert_starts_with(&wire.query("INCR hits"), ":"))
             .count()
     };
     let increments: usize = thread::scope(|scope| {
@@ -106,12 +106,12 @@ fn pipelined_commands_do_not_conflict(servers: &[Server]) {
             .iter()
             .cycle()
             .take(12)
-            .map(Wire::to)
+            .map(RespClient::connect)
             .map(|wire| scope.spawn(|| competitor(wire)))
             .collect();
         let limiters: Vec<_> = servers
             .iter()
-            .map(Wire::to)
+            .map(RespClient::connect)
             .enumerate()
             .map(|client| scope.spawn(move || limiter(client)))
             .collect();
@@ -122,7 +122,7 @@ fn pipelined_commands_do_not_conflict(servers: &[Server]) {
     });
     servers.iter().for_each(|server| {
         assert_eq!(
-            Wire::to(server).ask("GET hits"),
+            RespClient::connect(server).query("GET hits"),
             (increments + servers.len() * ROUNDS).to_string()
         )
     });
@@ -131,18 +131,19 @@ fn pipelined_commands_do_not_conflict(servers: &[Server]) {
 /// Two keys always have the sum 0. One node changes both, while the other nodes read them in transactions.
 fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
     let (mut writer, readers) =
-        (Wire::to(servers.first().expect("a node")), servers.iter().skip(1));
-    assert_eq!(writer.ask("MSET plus 0 minus 0"), "+OK");
+        (RespClient::connect(servers.first().expect("a node")), servers.iter().skip(1));
+    assert_eq!(writer.query("MSET plus 0 minus 0"), "+OK");
     let sum = "EVAL_RO return(redis.call('GET','plus')+redis.call('GET','minus'))";
     thread::scope(|scope| {
         let writing = scope.spawn(|| {
-            (1..100)
-                .for_each(|number| drop(writer.ask(&format!("MSET plus {number} minus -{number}"))))
+            (1..100).for_each(|number| {
+                drop(writer.query(&format!("MSET plus {number} minus -{number}")))
+            })
         });
-        let mut readers: Vec<Wire> = readers.map(Wire::to).collect();
+        let mut readers: Vec<RespClient> = readers.map(RespClient::connect).collect();
         while !writing.is_finished() {
             readers.iter_mut().for_each(|reader| {
-                assert_eq!(reader.ask(&format!("{sum} 2 plus minus; {sum} 0")), ":0; :0")
+                assert_eq!(reader.query(&format!("{sum} 2 plus minus; {sum} 0")), ":0; :0")
             });
         }
     });
@@ -150,14 +151,16 @@ fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
 
 fn messages_reach_all_nodes(servers: &[Server]) {
     eventually("no subscriber is left", || {
-        servers.iter().all(|server| Wire::to(server).ask("PUBSUB NUMSUB news") == "[news :0]")
+        servers
+            .iter()
+            .all(|server| RespClient::connect(server).query("PUBSUB NUMSUB news") == "[news :0]")
     });
-    let mut subscribers: Vec<Wire> = servers.iter().map(Wire::to).collect();
-    subscribers
-        .iter_mut()
-        .for_each(|subscriber| assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news :1]"));
+    let mut subscribers: Vec<RespClient> = servers.iter().map(RespClient::connect).collect();
+    subscribers.iter_mut().for_each(|subscriber| {
+        assert_eq!(subscriber.query("SUBSCRIBE news"), "[subscribe news :1]")
+    });
     for (node, server) in servers.iter().enumerate() {
-        assert_eq!(Wire::to(server).ask(&format!("PUBLISH news {node}")), ":1");
+        assert_eq!(RespClient::connect(server).query(&format!("PUBLISH news {node}")), ":1");
         subscribers
             .iter_mut()
             .for_each(|subscriber| assert_eq!(subscriber.next(), format!("[message news {node}]")));
@@ -165,29 +168,29 @@ fn messages_reach_all_nodes(servers: &[Server]) {
 }
 
 #[test]
-fn any_node_of_a_cluster_serves_and_says_when_there_is_no_leader() {
+fn every_cluster_node_serves_commands_and_reports_leader_loss() {
     let nodes = Nodes::new(3);
     let mut servers: Vec<Server> =
         (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
-    without_election(&servers, || nodes_share_keys(&servers));
-    without_election(&servers, || messages_reach_all_nodes(&servers));
+    retry_on_election(&servers, || nodes_share_keys(&servers));
+    retry_on_election(&servers, || messages_reach_all_nodes(&servers));
     for (server, seed) in servers.iter().zip(10..) {
-        without_election(&servers, || compare(port(server), "2", seed, 500));
+        retry_on_election(&servers, || compare(port(server), "2", seed, 500));
     }
 
     servers.truncate(1);
-    let mut wire = Wire::to(servers.first().expect("one"));
-    eventually("writes are refused", || wire.ask("SET k 1").starts_with("-CLUSTERDOWN"));
-    assert_eq!(wire.ask("READONLY; GET absent; PING"), "+OK; nil; +PONG");
+    let mut wire = RespClient::connect(servers.first().expect("one"));
+    eventually("writes are refused", || wire.query("SET k 1").starts_with("-CLUSTERDOWN"));
+    assert_eq!(wire.query("READONLY; GET absent; PING"), "+OK; nil; +PONG");
 }
 
 #[test]
-fn pipelined_writes_and_read_only_transactions_do_not_fail_under_contention_in_a_cluster() {
+fn cluster_pipelines_and_read_only_transactions_survive_contention() {
     let nodes = Nodes::new(3);
     let servers: Vec<Server> =
         (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
-    without_election(&servers, || pipelined_commands_do_not_conflict(&servers));
-    without_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
+    retry_on_election(&servers, || pipelined_commands_do_not_conflict(&servers));
+    retry_on_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
 }
 
 fn serve_postgres(url: &str) -> Server {
@@ -204,20 +207,20 @@ fn serve_postgres(url: &str) -> Server {
 fn a_read_only_database_serves_transactions_that_only_read() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
     let server = serve_postgres(&postgres.url("postgres"));
-    let mut wire = Wire::to(&server);
-    assert_eq!(wire.ask("MSET a 1 b 2"), "+OK");
+    let mut wire = RespClient::connect(&server);
+    assert_eq!(wire.query("MSET a 1 b 2"), "+OK");
     postgres
         .sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on")
         .expect("a setting");
     postgres.sql("postgres", "SELECT pg_reload_conf()").expect("a result");
     server.wait_for("the database is read-only");
-    begins(&wire.ask("SET a 3"), "-READONLY");
-    assert_eq!(wire.ask("MULTI; GET a; GET b; EXEC"), "+OK; +QUEUED; +QUEUED; [1 2]");
-    assert_eq!(wire.ask("EVAL_RO return(redis.call('MGET','a','b','c')) 1 a"), "[1 2 nil]");
+    assert_starts_with(&wire.query("SET a 3"), "-READONLY");
+    assert_eq!(wire.query("MULTI; GET a; GET b; EXEC"), "+OK; +QUEUED; +QUEUED; [1 2]");
+    assert_eq!(wire.query("EVAL_RO return(redis.call('MGET','a','b','c')) 1 a"), "[1 2 nil]");
 }
 
 #[test]
-fn nodes_over_postgresql_serve_all_but_messages() {
+fn postgres_nodes_support_everything_except_publish() {
     let postgres = Postgres::shared().expect("a cluster");
     let url = postgres.database().expect("a database");
     let servers = [serve_postgres(&url), serve_postgres(&url)];
@@ -225,10 +228,13 @@ fn nodes_over_postgresql_serve_all_but_messages() {
     pipelined_commands_do_not_conflict(&servers);
     read_only_transactions_see_one_snapshot(&servers);
     let [first, _] = &servers;
-    begins(&Wire::to(first).ask("PUBLISH news x"), "-ERR PUBLISH needs the embedded store");
+    assert_starts_with(
+        &RespClient::connect(first).query("PUBLISH news x"),
+        "-ERR PUBLISH needs the embedded store",
+    );
     assert_eq!(
-        Wire::to(first)
-            .pipeline(&[words("SUBSCRIBE news")])
+        RespClient::connect(first)
+            .pipeline(&[split_command("SUBSCRIBE news")])
             .expect("a reply")
             .remove(0)
             .to_string(),

@@ -1,10 +1,10 @@
 //! Bad input: each gets Redis's error where there is one, loses nothing and stops no other client.
 
-use super::wire::{Reply, Wire, begins, encode, port, start, words};
+use super::wire::{Reply, RespClient, assert_starts_with, encode, port, split_command, start};
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
 #[test]
-fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
+fn protocol_error_closes_the_connection_after_earlier_replies() {
     let (server, _dir) = start(&[]);
     let endless = vec![b'a'; 70_000];
     let inputs: [(&[u8], &str); 9] = [
@@ -22,91 +22,94 @@ fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
         (&endless, "-ERR Protocol error: too big inline request"),
     ];
     for (input, error) in inputs {
-        let mut wire = Wire::to(&server);
+        let mut wire = RespClient::connect(&server);
         wire.send(&[b"INCR n\r\n", input].concat()).expect("sent");
-        begins(&wire.next(), ":");
-        begins(&wire.rest(), error);
+        assert_starts_with(&wire.next(), ":");
+        assert_starts_with(&wire.read_to_end(), error);
     }
     for request in [
         "POST / HTTP/1.1\r\nHost: a\r\n\r\nSET k page\r\n",
         "GET /k HTTP/1.1\r\n\r\n",
         "Host: a\r\nSET k page\r\n",
     ] {
-        let mut wire = Wire::to(&server);
+        let mut wire = RespClient::connect(&server);
         wire.send(request.as_bytes()).expect("sent");
-        assert_eq!(wire.rest(), "", "{request}");
+        assert_eq!(wire.read_to_end(), "", "{request}");
     }
-    assert_eq!(Wire::to(&server).ask("GET n; GET k"), "9; nil");
+    assert_eq!(RespClient::connect(&server).query("GET n; GET k"), "9; nil");
     server.stop();
 }
 
 #[test]
-fn commands_are_taken_a_byte_at_a_time() {
+fn commands_can_arrive_one_byte_at_a_time() {
     let (server, _dir) = start(&[]);
-    let (mut wire, mut other) = (Wire::to(&server), Wire::to(&server));
+    let (mut wire, mut other) = (RespClient::connect(&server), RespClient::connect(&server));
     for byte in [
-        encode(&[words("SET k value"), words("APPEND k s")]),
+        encode(&[split_command("SET k value"), split_command("APPEND k s")]),
         b"get 'k'\r\nQUIT\nSET k late\n".to_vec(),
     ]
     .concat()
     {
         // The server may close after QUIT.
         let _ = wire.send(&[byte]);
-        assert_eq!(other.ask("PING"), "+PONG");
+        assert_eq!(other.query("PING"), "+PONG");
     }
-    assert_eq!(wire.rest(), "+OK\r\n:6\r\n$6\r\nvalues\r\n+OK\r\n");
-    assert_eq!(other.ask("GET k"), "values");
+    assert_eq!(wire.read_to_end(), "+OK\r\n:6\r\n$6\r\nvalues\r\n+OK\r\n");
+    assert_eq!(other.query("GET k"), "values");
 }
 
 #[test]
-fn a_million_commands_without_a_read_stop_no_other_client_and_are_all_answered() {
+fn million_unread_replies_are_delivered_and_block_no_other_client() {
     let (server, _dir) = start(&[]);
-    let (mut wire, mut other) = (Wire::to(&server), Wire::to(&server));
+    let (mut wire, mut other) = (RespClient::connect(&server), RespClient::connect(&server));
     let value = "v".repeat(100);
-    wire.ask(&format!("SET k {value}"));
-    wire.send(&encode(&[words("GET k")]).repeat(1_000_000))
+    wire.query(&format!("SET k {value}"));
+    wire.send(&encode(&[split_command("GET k")]).repeat(1_000_000))
         .expect("the server reads while its replies wait");
-    assert_eq!(other.ask("SET other 1; GET other"), "+OK; 1");
+    assert_eq!(other.query("SET other 1; GET other"), "+OK; 1");
     wire.send(b"QUIT\r\n").expect("sent");
     assert!(
-        wire.rest() == format!("$100\r\n{value}\r\n").repeat(1_000_000) + "+OK\r\n",
+        wire.read_to_end() == format!("$100\r\n{value}\r\n").repeat(1_000_000) + "+OK\r\n",
         "replies are missing"
     );
 }
 
 #[test]
-fn keys_that_are_no_utf8_come_back_byte_for_byte() {
+fn non_utf8_keys_round_trip_byte_for_byte() {
     let (server, _dir) = start(&[]);
-    let (mut wire, name) = (Wire::to(&server), b"\xac\xed\0\x05t\xff");
+    let (mut wire, name) = (RespClient::connect(&server), b"\xac\xed\0\x05t\xff");
     assert_eq!(wire.call(&[b"SET", name, b"1"]).to_string(), "+OK");
     assert_eq!(wire.call(&[b"KEYS", b"\xac*"]), Reply::List('*', vec![Reply::Bulk(name.into())]));
     assert_eq!(wire.call(&[b"GET", &name.map(|byte| byte & 0xFE)]).to_string(), "nil");
 }
 
 #[test]
-fn keys_and_values_past_their_limits_are_refused_one_by_one() {
+fn oversized_keys_and_values_are_rejected_per_command() {
     let (server, _dir) = start(&["--max-value-bytes", "200000"]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let (longest, too_long, large) = ("é".repeat(255), "k".repeat(256), "v".repeat(200_000));
-    let refused = "-ERR the key has 256 bytes; a key has 1 to 255 characters in this database";
+    let rejection = "-ERR the key has 256 bytes; a key has 1 to 255 characters in this database";
     assert_eq!(
-        wire.ask(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")),
-        format!("+OK; {refused}; {refused}")
+        wire.query(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")),
+        format!("+OK; {rejection}; {rejection}")
     );
     assert_eq!(
-        wire.ask(&format!("GET {longest}; GET {too_long}; GET a")),
-        format!("1; {refused}; nil")
+        wire.query(&format!("GET {longest}; GET {too_long}; GET a")),
+        format!("1; {rejection}; nil")
     );
-    begins(&wire.call(&[b"SET", b"", b"1"]).to_string(), "-ERR the key has 0 bytes");
-    let replies = wire.ask(&format!("SET a 1; SET b {large}v; SET c {large}"));
+    assert_starts_with(&wire.call(&[b"SET", b"", b"1"]).to_string(), "-ERR the key has 0 bytes");
+    let replies = wire.query(&format!("SET a 1; SET b {large}v; SET c {large}"));
     assert_eq!(
         replies,
         "+OK; -ERR the value has 200001 bytes; the limit is 200000 (max_value_bytes); +OK"
     );
-    assert!(wire.ask("GET a; GET c; GET b; MGET c a") == format!("1; {large}; nil; [{large} 1]"));
-    begins(&wire.ask("SETRANGE a 9000000000000 x"), "-ERR string exceeds maximum allowed size");
-    begins(&wire.ask("SCAN 12345"), "-ERR invalid cursor");
-    begins(&wire.ask("LPUSH list a"), "-ERR unknown command 'LPUSH'");
+    assert!(wire.query("GET a; GET c; GET b; MGET c a") == format!("1; {large}; nil; [{large} 1]"));
+    assert_starts_with(
+        &wire.query("SETRANGE a 9000000000000 x"),
+        "-ERR string exceeds maximum allowed size",
+    );
+    assert_starts_with(&wire.query("SCAN 12345"), "-ERR invalid cursor");
+    assert_starts_with(&wire.query("LPUSH list a"), "-ERR unknown command 'LPUSH'");
 
     let names = |count: usize| (0..count).map(|number| format!("many:{number}").into_bytes());
     let mset = [b"MSET".to_vec()]
@@ -114,16 +117,16 @@ fn keys_and_values_past_their_limits_are_refused_one_by_one() {
         .chain(names(10_000).flat_map(|name| [name, b"1".into()]))
         .collect();
     let [mget, too_many, del] = [("MGET", 2_500), ("MGET", 20_001), ("DEL", 10_001)]
-        .map(|(name, count)| [words(name), names(count).collect()].concat());
+        .map(|(name, count)| [split_command(name), names(count).collect()].concat());
     let replies = wire
         .pipeline(&[
             mset,
             mget,
             too_many,
-            words("MULTI"),
+            split_command("MULTI"),
             del,
-            words("EXEC"),
-            words("EXISTS many:0"),
+            split_command("EXEC"),
+            split_command("EXISTS many:0"),
         ])
         .expect("replies");
     let too_many = [
@@ -138,38 +141,41 @@ fn keys_and_values_past_their_limits_are_refused_one_by_one() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_with_oom_and_takes_deletes() {
+fn full_disk_rejects_writes_with_oom_but_accepts_deletes() {
     let (server, dir) = start(&[]);
-    assert_eq!(Wire::to(&server).ask("MSET a 1 b 2"), "+OK");
+    assert_eq!(RespClient::connect(&server).query("MSET a 1 b 2"), "+OK");
     server.stop();
     let server = Server::start(
         &dir.path().join("data"),
         &["--redis-listen", ":0", "--free-space-floor-mb", "1000000000"],
     );
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let replies = wire
         .pipeline(
             &["SET c 1", "DEL a", "INCR b", "MULTI", "DEL b", "SET c 1", "EXEC", "MGET a b c"]
-                .map(words),
+                .map(split_command),
         )
         .expect("replies");
-    let firsts: Vec<_> = replies
+    let first_words: Vec<_> = replies
         .iter()
         .map(|reply| {
             reply.to_string().replace("-OOM ", "-OOM\n").lines().take(1).collect::<String>()
         })
         .collect();
-    assert_eq!(firsts, ["-OOM", ":1", "-OOM", "+OK", "+QUEUED", "+QUEUED", "-OOM", "[nil 2 nil]"]);
     assert_eq!(
-        wire.ask("MULTI; GET a; GET b; EXEC; DEL x y"),
+        first_words,
+        ["-OOM", ":1", "-OOM", "+OK", "+QUEUED", "+QUEUED", "-OOM", "[nil 2 nil]"]
+    );
+    assert_eq!(
+        wire.query("MULTI; GET a; GET b; EXEC; DEL x y"),
         "+OK; +QUEUED; +QUEUED; [nil 2]; :0",
         "what writes nothing needs no room"
     );
-    assert_eq!(wire.ask("FLUSHDB; DBSIZE"), "+OK; :0");
+    assert_eq!(wire.query("FLUSHDB; DBSIZE"), "+OK; :0");
 }
 
 #[test]
-fn the_listener_needs_a_token_off_loopback_and_a_free_address() {
+fn listener_needs_a_free_port_and_a_token_on_non_loopback_addresses() {
     let (server, dir) = start(&[]);
     let serve = |address: &str| {
         let mut command =
@@ -189,23 +195,23 @@ fn the_listener_needs_a_token_off_loopback_and_a_free_address() {
 }
 
 #[test]
-fn idle_connections_give_way_and_subscribers_do_not() {
+fn connection_limit_evicts_idle_connections_but_not_subscribers() {
     let (server, _dir) = start(&["--max-connections", "2"]);
-    let (mut subscriber, mut idle) = (Wire::to(&server), Wire::to(&server));
+    let (mut subscriber, mut idle) = (RespClient::connect(&server), RespClient::connect(&server));
     assert_eq!(
-        (subscriber.ask("SUBSCRIBE news"), idle.ask("PING")),
+        (subscriber.query("SUBSCRIBE news"), idle.query("PING")),
         ("[subscribe news :1]".into(), "+PONG".into())
     );
     // The first may come before the idle one has noted that it is idle.
     let mut newcomer = None;
     crate::support::running::eventually("a newcomer gets a place", || {
         newcomer
-            .insert(Wire::to(&server))
-            .pipeline(&[words("PING")])
+            .insert(RespClient::connect(&server))
+            .pipeline(&[split_command("PING")])
             .is_ok_and(|replies| replies == [Reply::Line('+', "PONG".into())])
     });
-    assert_eq!(idle.rest(), "");
-    assert_eq!(newcomer.expect("one").ask("PUBLISH news hi"), ":1");
+    assert_eq!(idle.read_to_end(), "");
+    assert_eq!(newcomer.expect("one").query("PUBLISH news hi"), ":1");
     assert_eq!(subscriber.next(), "[message news hi]");
     server.stop();
 }

@@ -2,23 +2,24 @@
 
 use std::thread;
 
-use super::wire::{TOO_LONG, Wire, encode, script, start, words};
+use super::wire::{RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
 
 #[test]
-fn subscribers_get_what_is_published_after_they_came_in_its_order() {
+fn subscribers_receive_later_messages_in_order() {
     let (server, _dir) = start(&[]);
     let (mut publisher, mut by_name, mut by_pattern) =
-        (Wire::to(&server), Wire::to(&server), Wire::to(&server));
-    assert_eq!(publisher.ask("PUBLISH a:b early"), ":0");
-    assert_eq!(by_name.ask("SUBSCRIBE a:b"), "[subscribe a:b :1]");
-    assert!(by_pattern.ask("HELLO 3; PSUBSCRIBE a*; GET k").ends_with("[psubscribe a* :1]; nil"));
+        (RespClient::connect(&server), RespClient::connect(&server), RespClient::connect(&server));
+    assert_eq!(publisher.query("PUBLISH a:b early"), ":0");
+    assert_eq!(by_name.query("SUBSCRIBE a:b"), "[subscribe a:b :1]");
+    assert!(by_pattern.query("HELLO 3; PSUBSCRIBE a*; GET k").ends_with("[psubscribe a* :1]; nil"));
     assert_eq!(
-        publisher.ask("PUBSUB CHANNELS; PUBSUB NUMSUB a:b c; PUBSUB NUMPAT"),
+        publisher.query("PUBSUB CHANNELS; PUBSUB NUMSUB a:b c; PUBSUB NUMPAT"),
         "[a:b]; [a:b :1 c :0]; :1"
     );
-    publisher.ask("MULTI; PUBLISH a:b discarded; DISCARD");
+    publisher.query("MULTI; PUBLISH a:b discarded; DISCARD");
     publisher.eval("redis.call('PUBLISH', 'a:b', 'undone') error('stop')");
-    let messages: Vec<_> = (0..300).map(|number| words(&format!("PUBLISH a:b {number}"))).collect();
+    let messages: Vec<_> =
+        (0..300).map(|number| split_command(&format!("PUBLISH a:b {number}"))).collect();
     assert!(
         publisher
             .pipeline(&messages)
@@ -32,34 +33,35 @@ fn subscribers_get_what_is_published_after_they_came_in_its_order() {
             (format!("[message a:b {number}]"), format!("[pmessage a* a:b {number}]"))
         );
     }
-    assert_eq!(publisher.ask("KEYS *; DBSIZE"), "[]; :0", "messages are no keys");
+    assert_eq!(publisher.query("KEYS *; DBSIZE"), "[]; :0", "messages are no keys");
     server.stop();
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_disconnected_and_others_get_everything() {
+fn stalled_subscriber_is_disconnected_and_others_miss_nothing() {
     let (server, _dir) = start(&[]);
     let (mut publisher, mut reading, mut stalled) =
-        (Wire::to(&server), Wire::to(&server), Wire::to(&server));
-    reading.ask("SUBSCRIBE c");
-    stalled.ask("SUBSCRIBE c");
+        (RespClient::connect(&server), RespClient::connect(&server), RespClient::connect(&server));
+    reading.query("SUBSCRIBE c");
+    stalled.query("SUBSCRIBE c");
     let message = vec![b'm'; 1 << 20];
     for _ in 0..40 {
         publisher.call(&[b"PUBLISH", b"c", &message]);
         assert_eq!(reading.next().len(), message.len() + "[message c ]".len());
     }
-    assert!(stalled.rest().len() < 40 << 20);
+    assert!(stalled.read_to_end().len() < 40 << 20);
 }
 
 #[test]
-fn an_acknowledged_message_arrives_before_the_reply_to_ping_or_unsubscribe() {
+fn published_message_arrives_before_ping_or_unsubscribe_reply() {
     let (server, _dir) = start(&[]);
-    let (mut publisher, mut subscriber) = (Wire::to(&server), Wire::to(&server));
+    let (mut publisher, mut subscriber) =
+        (RespClient::connect(&server), RespClient::connect(&server));
     for round in 0..200 {
-        assert_eq!(subscriber.ask("SUBSCRIBE c"), "[subscribe c :1]");
+        assert_eq!(subscriber.query("SUBSCRIBE c"), "[subscribe c :1]");
         for (command, reply) in [("PING", "[pong ]"), ("UNSUBSCRIBE", "[unsubscribe c :0]")] {
-            assert_eq!(publisher.ask(&format!("PUBLISH c {round}")), ":1");
-            assert_eq!(subscriber.ask(command), format!("[message c {round}]"));
+            assert_eq!(publisher.query(&format!("PUBLISH c {round}")), ":1");
+            assert_eq!(subscriber.query(command), format!("[message c {round}]"));
             assert_eq!(subscriber.next(), reply);
         }
     }
@@ -69,17 +71,18 @@ fn an_acknowledged_message_arrives_before_the_reply_to_ping_or_unsubscribe() {
 #[test]
 fn a_subscriber_receives_every_message_that_counted_it() {
     let (server, _dir) = start(&[]);
-    let (mut publisher, mut subscriber) = (Wire::to(&server), Wire::to(&server));
+    let (mut publisher, mut subscriber) =
+        (RespClient::connect(&server), RespClient::connect(&server));
     let mut received = Vec::new();
     let counted: Vec<_> = thread::scope(|scope| {
         let publishing = scope.spawn(|| {
             (0..1_000)
-                .filter(|number| publisher.ask(&format!("PUBLISH c {number}")) == ":1")
+                .filter(|number| publisher.query(&format!("PUBLISH c {number}")) == ":1")
                 .collect()
         });
         while !publishing.is_finished() {
             assert_eq!(
-                subscriber.ask("SUBSCRIBE c"),
+                subscriber.query("SUBSCRIBE c"),
                 "[subscribe c :1]",
                 "a message arrived after the confirmation"
             );
@@ -106,15 +109,16 @@ fn a_subscriber_receives_every_message_that_counted_it() {
 #[test]
 fn a_large_batch_of_messages_reaches_a_subscriber_that_reads() {
     let (server, _dir) = start(&[]);
-    let (mut publisher, mut subscriber) = (Wire::to(&server), Wire::to(&server));
-    subscriber.ask("SUBSCRIBE c");
+    let (mut publisher, mut subscriber) =
+        (RespClient::connect(&server), RespClient::connect(&server));
+    subscriber.query("SUBSCRIBE c");
     let payload = "m".repeat(100_000);
     publisher
         .send(&encode(
             &[
-                vec![words("MULTI")],
-                vec![words(&format!("PUBLISH c {payload}")); 200],
-                vec![words("EXEC")],
+                vec![split_command("MULTI")],
+                vec![split_command(&format!("PUBLISH c {payload}")); 200],
+                vec![split_command("EXEC")],
             ]
             .concat(),
         ))
@@ -126,17 +130,17 @@ fn a_large_batch_of_messages_reaches_a_subscriber_that_reads() {
 
 /// Matching these patterns against the channel takes many seconds.
 #[test]
-fn matching_many_long_patterns_stops_at_the_deadline_and_delays_no_other_client() {
+fn slow_pattern_matching_times_out_and_delays_no_other_client() {
     let (server, _dir) = start(&[]);
     let (mut publisher, mut subscriber, mut other) =
-        (Wire::to(&server), Wire::to(&server), Wire::to(&server));
+        (RespClient::connect(&server), RespClient::connect(&server), RespClient::connect(&server));
     let patterns: String = (0..10_000).map(|number| format!(" *[{number:01000}]")).collect();
-    subscriber.ask(&format!("PSUBSCRIBE{patterns}"));
+    subscriber.query(&format!("PSUBSCRIBE{patterns}"));
     let publish = format!("for i = 1, 100 do redis.call('PUBLISH', '{}', 1) end", "🔑".repeat(242));
     publisher.send(&encode(&[script(&publish, &[])])).expect("sent");
     for _ in 0..20 {
-        assert_eq!(other.ask("PUBSUB NUMPAT"), ":10000");
+        assert_eq!(other.query("PUBSUB NUMPAT"), ":10000");
     }
     assert!(!publisher.has_reply(), "the other client was served only after the script had ended");
-    assert_eq!(publisher.next(), TOO_LONG);
+    assert_eq!(publisher.next(), TIMEOUT_ERROR);
 }

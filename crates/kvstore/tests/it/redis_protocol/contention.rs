@@ -5,23 +5,23 @@ use std::{
     thread,
 };
 
-use super::wire::{TOO_LONG, Wire, Words, encode, script, start, words};
+use super::wire::{CommandArgs, RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
 use crate::support::running::{Server, eventually};
 
 #[test]
 fn scripts_with_undeclared_keys_do_not_starve() {
     let (server, _dir) = start(&[]);
     thread::scope(|scope| {
-        for mut wire in (0..64).map(|_| Wire::to(&server)) {
+        for mut wire in (0..64).map(|_| RespClient::connect(&server)) {
             scope.spawn(move || {
                 for _ in 0..30 {
-                    let reply = wire.ask("EVAL return(redis.call('INCR',ARGV[1])) 0 counter");
+                    let reply = wire.query("EVAL return(redis.call('INCR',ARGV[1])) 0 counter");
                     assert!(reply.starts_with(':'), "{reply}");
                 }
             });
         }
     });
-    assert_eq!(Wire::to(&server).ask("GET counter"), "1920");
+    assert_eq!(RespClient::connect(&server).query("GET counter"), "1920");
 }
 
 /// HTTP clients keep overwriting the counter. The other commands make the pipeline so slow that it nearly always conflicts with them.
@@ -29,7 +29,7 @@ fn scripts_with_undeclared_keys_do_not_starve() {
 fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
     let (server, _dir) = start(&[]);
     let (mut wire, pipeline) = (
-        Wire::to(&server),
+        RespClient::connect(&server),
         format!("SET own 1; INCR hits; EXPIRE hits 600{}", "; SETRANGE large 1999999 x".repeat(20)),
     );
     let put = b"PUT /kv-store/v1/kv/hits/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 11\r\n\r\n{\"value\":5}";
@@ -37,7 +37,7 @@ fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
     thread::scope(|scope| {
         let pipelining = scope.spawn(|| {
             for _ in 0..8 {
-                let replies = wire.ask(&pipeline);
+                let replies = wire.query(&pipeline);
                 assert!(
                     replies.starts_with("+OK; :")
                         && replies.ends_with(&format!("; :1{}", "; :2000000".repeat(20))),
@@ -56,7 +56,7 @@ fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
 }
 
 /// Sends each command on a new connection, after the server has received the previous one.
-fn send_in_order<const N: usize>(server: &Server, commands: [Words; N]) -> [Wire; N] {
+fn send_in_order<const N: usize>(server: &Server, commands: [CommandArgs; N]) -> [RespClient; N] {
     let in_flight = || {
         let metrics = server.http_get("/metrics");
         metrics
@@ -68,7 +68,7 @@ fn send_in_order<const N: usize>(server: &Server, commands: [Words; N]) -> [Wire
     };
     let mut expected = in_flight();
     commands.map(|command| {
-        let mut wire = Wire::to(server);
+        let mut wire = RespClient::connect(server);
         wire.send(&encode(&[command])).expect("sent");
         expected += 1;
         eventually("the server has received the command", || in_flight() >= expected);
@@ -82,17 +82,17 @@ fn a_slow_script_delays_only_its_own_keys() {
     let endless = |keys| script("while true do end", keys);
     let commands = [
         endless(&["a", "b", "c"]),
-        words("MSET a 1 c 1"),
+        split_command("MSET a 1 c 1"),
         endless(&["a"]),
-        words("SET b 1"),
-        words("INCR c"),
+        split_command("SET b 1"),
+        split_command("INCR c"),
     ];
     let [mut holder, mut before, mut slow, mut unrelated, mut related] =
         send_in_order(&server, commands);
     assert_eq!(
         [holder.next(), before.next(), unrelated.next(), related.next()],
-        [TOO_LONG, "+OK", "+OK", ":2"]
+        [TIMEOUT_ERROR, "+OK", "+OK", ":2"]
     );
-    assert_eq!(holder.ask("MGET b c"), "[1 2]");
+    assert_eq!(holder.query("MGET b c"), "[1 2]");
     assert!(!slow.has_reply(), "the other keys were written only after the script had ended");
 }

@@ -6,7 +6,7 @@ use kvstore_testkit::Redis;
 
 use super::{
     generator::Generator,
-    wire::{Reply, Wire, Words, port, start, words},
+    wire::{CommandArgs, Reply, RespClient, port, split_command, start},
 };
 
 /// How far apart the two servers may have got a duration.
@@ -14,11 +14,11 @@ const SKEW_SECONDS_MAX: i64 = 400;
 /// From here on the generator's times are absolute, and so exact.
 const ABSOLUTE_SECONDS_MIN: i64 = 4_000_000_000;
 
-fn name(command: &Words) -> String {
-    let word = |index: usize| {
+fn name(command: &CommandArgs) -> String {
+    let argument = |index: usize| {
         String::from_utf8_lossy(command.get(index).map_or(&[], Vec::as_slice)).into_owned()
     };
-    if word(0).starts_with("EVAL") { word(3) } else { word(0) }
+    if argument(0).starts_with("EVAL") { argument(3) } else { argument(0) }
 }
 
 fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
@@ -68,12 +68,15 @@ pub(super) fn compare_without(
     version: &str,
     seed: u64,
     commands: usize,
-    lacking: Option<&str>,
+    unsupported: Option<&str>,
 ) {
     // In its compact encoding, Redis keeps the fields of a hash in the order in which they were added.
     let redis = Redis::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
-    let (mut ours, mut theirs, mut generator) =
-        (Wire::at(our_port), Wire::at(redis.port()), Generator::new(seed));
+    let (mut ours, mut theirs, mut generator) = (
+        RespClient::connect_to_port(our_port),
+        RespClient::connect_to_port(redis.port()),
+        Generator::new(seed),
+    );
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
     let (mut sent, mut queued, mut differences) = (0, Vec::new(), BTreeMap::new());
     let mut is_diverged = true;
@@ -82,11 +85,11 @@ pub(super) fn compare_without(
             break;
         }
         if std::mem::take(&mut is_diverged) {
-            let _ = (ours.ask(&reset), theirs.ask(&reset));
+            let _ = (ours.query(&reset), theirs.query(&reset));
         }
-        let pipeline: Vec<Words> = (0..=round % 60)
+        let pipeline: Vec<CommandArgs> = (0..=round % 60)
             .flat_map(|_| generator.step())
-            .filter(|command| Some(&*name(command)) != lacking)
+            .filter(|command| Some(&*name(command)) != unsupported)
             .collect();
         let replies = ours
             .pipeline(&pipeline)
@@ -113,11 +116,11 @@ pub(super) fn compare_without(
                 .iter()
                 .find(|(command, (ours, theirs))| !is_same(&name(command), ours, theirs))
             {
-                let shown: Vec<_> =
-                    command.iter().map(|word| word.escape_ascii().to_string()).collect();
+                let escaped: Vec<_> =
+                    command.iter().map(|argument| argument.escape_ascii().to_string()).collect();
                 differences
                     .entry(name(command))
-                    .or_insert_with(|| format!("{shown:?}: {ours:?}, Redis {theirs:?}"));
+                    .or_insert_with(|| format!("{escaped:?}: {ours:?}, Redis {theirs:?}"));
                 is_diverged = true;
                 break;
             }
@@ -131,13 +134,13 @@ pub(super) fn compare_without(
 }
 
 #[test]
-fn random_commands_are_answered_as_redis_answers_them_in_resp2() {
+fn random_commands_match_redis_in_resp2() {
     let (server, _dir) = start(&[]);
     compare(port(&server), "2", 1, 50_000);
 }
 
 #[test]
-fn random_commands_are_answered_as_redis_answers_them_in_resp3() {
+fn random_commands_match_redis_in_resp3() {
     let (server, _dir) = start(&[]);
     compare(port(&server), "3", 2, 50_000);
 }
@@ -197,7 +200,7 @@ const SCRIPTS: &[&str] = &[
 ];
 
 #[test]
-fn conversations_and_scripts_are_answered_as_redis_answers_them() {
+fn fixed_pipelines_and_scripts_match_redis() {
     let ((server, _dir), redis) = (start(&[]), Redis::start(&[]).expect("Redis"));
     let mut differences = Vec::new();
     for version in ["HELLO 2", "HELLO 3"] {
@@ -205,14 +208,17 @@ fn conversations_and_scripts_are_answered_as_redis_answers_them() {
             .iter()
             .map(|script| (vec![vec![b"EVAL".to_vec(), script.as_bytes().into(), b"0".into()]], 0));
         let lines = CONVERSATIONS.iter().map(|line| {
-            (line.replace('+', "").split("; ").map(words).collect(), line.matches('+').count())
+            (
+                line.replace('+', "").split("; ").map(split_command).collect(),
+                line.matches('+').count(),
+            )
         });
-        for (commands, more) in lines.chain(scripts) {
+        for (commands, extra_replies) in lines.chain(scripts) {
             let [ours, theirs] = [port(&server), redis.port()].map(|port| {
-                let mut wire = Wire::at(port);
-                wire.ask(&format!("{version}; FLUSHALL"));
+                let mut wire = RespClient::connect_to_port(port);
+                wire.query(&format!("{version}; FLUSHALL"));
                 let mut replies = wire.pipeline(&commands).expect("replies");
-                replies.extend((0..more).map(|_| wire.read().expect("a reply")));
+                replies.extend((0..extra_replies).map(|_| wire.read().expect("a reply")));
                 replies
             });
             differences.extend(

@@ -7,13 +7,13 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::wire::{LISTEN, Reply, Wire, Words, port, start, words};
+use super::wire::{CommandArgs, LISTEN, Reply, RespClient, port, split_command, start};
 use crate::support::running::{Server, eventually};
 
 #[test]
-fn a_run_of_writes_is_one_commit() {
+fn pipelined_writes_share_one_commit() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let groups = || {
         let metrics = server.http_get("/metrics");
         metrics
@@ -28,7 +28,7 @@ fn a_run_of_writes_is_one_commit() {
         [&*sets, "INCR n; EXPIRE n 100 NX", "SET a 1 NX; DEL k1; HSET h f v; RENAME a b"]
     {
         let before = groups();
-        assert!(!wire.ask(pipeline).contains('-'), "{pipeline}");
+        assert!(!wire.query(pipeline).contains('-'), "{pipeline}");
         eventually("the commit is counted", || groups() > before);
         assert_eq!(groups(), before + 1, "{pipeline}");
     }
@@ -37,9 +37,11 @@ fn a_run_of_writes_is_one_commit() {
 const TRANSFER: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
 /// Adds 1 to one key and takes 1 from another, in the way that a number picks.
-pub(super) fn transfer(way: usize, from: &str, to: &str) -> Vec<Words> {
-    match way % 2 {
-        0 => ["MULTI", &format!("INCR {to}"), &format!("DECR {from}"), "EXEC"].map(words).into(),
+pub(super) fn transfer(variant: usize, from: &str, to: &str) -> Vec<CommandArgs> {
+    match variant % 2 {
+        0 => ["MULTI", &format!("INCR {to}"), &format!("DECR {from}"), "EXEC"]
+            .map(split_command)
+            .into(),
         _ => vec![["EVAL", TRANSFER, "2", from, to].map(Into::into).into()],
     }
 }
@@ -51,20 +53,20 @@ fn numbers(reply: &Reply) -> Vec<i64> {
 }
 
 #[test]
-fn transactions_on_hot_keys_never_fail_and_are_never_seen_in_part() {
+fn transactions_on_hot_keys_are_atomic_and_never_fail() {
     let (server, _dir) = start(&[]);
     let port = port(&server);
     thread::scope(|scope| {
         for client in 0..16 {
             scope.spawn(move || {
-                let mut wire = Wire::at(port);
+                let mut wire = RespClient::connect_to_port(port);
                 for _ in 0..40 {
                     let other = if client % 2 == 0 { "SET hot 1" } else { "GETSET hot 2" };
                     let replies = wire
                         .pipeline(
                             &[
                                 transfer(client / 2, "a", "b"),
-                                vec![words(other), words("MGET a b")],
+                                vec![split_command(other), split_command("MGET a b")],
                             ]
                             .concat(),
                         )
@@ -78,14 +80,15 @@ fn transactions_on_hot_keys_never_fail_and_are_never_seen_in_part() {
             });
         }
     });
-    let (mut wire, mut other) = (Wire::at(port), Wire::at(port));
-    assert_eq!(wire.ask("WATCH b; MGET a b"), "+OK; [-640 640]");
-    other.ask("SET b 640");
-    assert_eq!(wire.ask("MULTI; DEL a; EXEC; EXISTS a"), "+OK; +QUEUED; nil; :1");
+    let (mut wire, mut other) =
+        (RespClient::connect_to_port(port), RespClient::connect_to_port(port));
+    assert_eq!(wire.query("WATCH b; MGET a b"), "+OK; [-640 640]");
+    other.query("SET b 640");
+    assert_eq!(wire.query("MULTI; DEL a; EXEC; EXISTS a"), "+OK; +QUEUED; nil; :1");
 }
 
 #[test]
-fn kill_9_loses_nothing_acknowledged_and_leaves_nothing_in_halves() {
+fn kill_9_loses_no_acknowledged_write_and_leaves_no_partial_write() {
     let (mut server, dir) = start(&[]);
     for round in 0..3 {
         let (port, acknowledged) = (port(&server), [const { AtomicUsize::new(0) }; 4]);
@@ -94,12 +97,13 @@ fn kill_9_loses_nothing_acknowledged_and_leaves_nothing_in_halves() {
         };
         thread::scope(|scope| {
             for (client, acknowledged) in acknowledged.iter().enumerate() {
-                let (mut wire, [from, to, x, y, last]) = (Wire::at(port), keys(client));
+                let (mut wire, [from, to, x, y, last]) =
+                    (RespClient::connect_to_port(port), keys(client));
                 scope.spawn(move || {
                     for step in 1.. {
                         let sets = vec![
-                            words(&format!("MSET {x} {step} {y} {step}")),
-                            words(&format!("SET {last} {step} PX 900500")),
+                            split_command(&format!("MSET {x} {step} {y} {step}")),
+                            split_command(&format!("SET {last} {step} PX 900500")),
                         ];
                         let Ok(replies) =
                             wire.pipeline(&[transfer(step, &from, &to), sets].concat())
@@ -123,8 +127,8 @@ fn kill_9_loses_nothing_acknowledged_and_leaves_nothing_in_halves() {
         server = Server::start(&dir.path().join("data"), &LISTEN);
         for (client, acknowledged) in acknowledged.into_iter().enumerate() {
             let found = numbers(
-                &Wire::to(&server)
-                    .pipeline(&[words(&format!("MGET {}", keys(client).join(" ")))])
+                &RespClient::connect(&server)
+                    .pipeline(&[split_command(&format!("MGET {}", keys(client).join(" ")))])
                     .expect("a reply")
                     .remove(0),
             );

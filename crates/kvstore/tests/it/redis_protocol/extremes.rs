@@ -9,7 +9,7 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::wire::{Reply, Wire, Words, script, start, words};
+use super::wire::{CommandArgs, Reply, RespClient, script, split_command, start};
 
 const CLIENTS: u64 = 4;
 
@@ -74,7 +74,7 @@ impl Fuzzer {
         text
     }
 
-    fn word(&mut self, template: &str, index: usize) -> Vec<u8> {
+    fn argument(&mut self, template: &str, index: usize) -> Vec<u8> {
         match template {
             "$k" => self.pick(KEYS).into(),
             "$i" => self.pick(INTEGERS).into(),
@@ -82,11 +82,11 @@ impl Fuzzer {
             "$v" => {
                 vec![*b"a*[\0\xff\"(".choose(&mut self.0).expect("bytes"); self.count(20e6) - 1]
             }
-            word => word.into(),
+            argument => argument.into(),
         }
     }
 
-    fn command(&mut self) -> Words {
+    fn command(&mut self) -> CommandArgs {
         if self.0.random_ratio(2, 3) {
             // The padding moves the point at which the script reaches the limit of its first heap.
             let padding = self.0.random_range(0..2 << 20);
@@ -103,14 +103,16 @@ impl Fuzzer {
             let (template, count) = template
                 .strip_suffix('*')
                 .map_or((template, 1), |template| (template, self.count(25_000.0)));
-            command.extend((0..count).map(|index| self.word(template, index)));
+            command.extend((0..count).map(|index| self.argument(template, index)));
         }
         command
     }
 
-    fn pipeline(&mut self) -> Vec<Words> {
+    fn pipeline(&mut self) -> Vec<CommandArgs> {
         match self.0.random_range(0..10) {
-            0 => vec![words("MULTI"), self.command(), self.command(), words("EXEC")],
+            0 => {
+                vec![split_command("MULTI"), self.command(), self.command(), split_command("EXEC")]
+            }
             _ => vec![self.command()],
         }
     }
@@ -121,33 +123,37 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 /// Sends pipelines until the time is over, and returns how many got a result and how many an error.
-fn send_until(mut wire: Wire, seed: u64, end: Instant) -> [usize; 2] {
+fn send_until(mut wire: RespClient, seed: u64, end: Instant) -> [usize; 2] {
     let (mut fuzzer, mut counts) = (Fuzzer(StdRng::seed_from_u64(seed)), [0, 0]);
     let [results, errors] = &mut counts;
     while Instant::now() < end || *results == 0 {
         let pipeline = fuzzer.pipeline();
-        let shown = || {
-            let shown = |word: &Vec<u8>| {
+        let describe = || {
+            let describe = |word: &Vec<u8>| {
                 word.iter().take(2_000).copied().collect::<Vec<_>>().escape_ascii().to_string()
             };
             format!(
                 "seed {seed}: {:?}",
                 pipeline
                     .iter()
-                    .map(|command| command.iter().take(4).map(shown).collect())
+                    .map(|command| command.iter().take(4).map(describe).collect())
                     .collect::<Vec<Vec<_>>>()
             )
         };
         match wire
             .pipeline(&pipeline)
-            .map_err(|error| format!("{error}, {}", shown()))
+            .map_err(|error| format!("{error}, {}", describe()))
             .expect("replies")
             .pop()
         {
             Some(Reply::Line('-', error)) => {
                 let is_bad_program = error.contains("Error compiling")
                     && pipeline.iter().flatten().all(|word| word != b"SCRIPT");
-                assert!(!error.starts_with("UNKNOWN") && !is_bad_program, "{error}, {}", shown());
+                assert!(
+                    !error.starts_with("UNKNOWN") && !is_bad_program,
+                    "{error}, {}",
+                    describe()
+                );
                 *errors += 1;
             }
             _ => *results += 1,
@@ -165,19 +171,23 @@ fn the_server_survives_random_programs_and_commands_with_extreme_sizes() {
         Instant::now() + Duration::from_secs(setting("EXTREMES_SECONDS", 3)),
     );
     let counts: Vec<_> = thread::scope(|scope| {
-        let clients = (0..CLIENTS).map(|client| (Wire::to(&server), seed * CLIENTS + client));
+        let clients =
+            (0..CLIENTS).map(|client| (RespClient::connect(&server), seed * CLIENTS + client));
         let clients: Vec<_> =
             clients.map(|(wire, seed)| scope.spawn(move || send_until(wire, seed, end))).collect();
         clients
             .into_iter()
-            .map(|client| client.join().map_err(|_| server.said()).expect("the server responds"))
+            .map(|client| client.join().map_err(|_| server.log()).expect("the server responds"))
             .collect()
     });
     println!(
         "results and errors of each client: {counts:?}; peak memory: {} MiB",
         server.memory_kib("VmHWM:") / 1_024
     );
-    assert_eq!(Wire::to(&server).ask("FLUSHALL; SET alive 1; GET alive"), "+OK; +OK; 1");
+    assert_eq!(
+        RespClient::connect(&server).query("FLUSHALL; SET alive 1; GET alive"),
+        "+OK; +OK; 1"
+    );
     let log = server.stop();
     assert!(!log.contains("panicked"), "{log}");
 }

@@ -3,7 +3,7 @@
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::wire::{Words, words};
+use super::wire::{CommandArgs, split_command};
 
 /// A word that begins with `%` is drawn by `Generator::word`; one that begins with `?` is left out half of the time.
 const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET %s %n|SETEX %k %ex %v|PSETEX %k %px %v|SETNX %k %v|\
@@ -38,15 +38,19 @@ impl Generator {
     }
 
     /// A command, a script, or a transaction.
-    pub(super) fn step(&mut self) -> Vec<Words> {
+    pub(super) fn step(&mut self) -> Vec<CommandArgs> {
         let mut commands = Vec::new();
         match self.random.random_range(0..200) {
             0 => commands.push(self.fill("%flush ?%mode")),
             1..=20 => {
                 if self.random.random() {
-                    commands.extend([words("SET a watched"), words("WATCH a"), self.command()]);
+                    commands.extend([
+                        split_command("SET a watched"),
+                        split_command("WATCH a"),
+                        self.command(),
+                    ]);
                 }
-                commands.push(words("MULTI"));
+                commands.push(split_command("MULTI"));
                 for _ in 0..self.random.random_range(0..6) {
                     commands.push(if self.random.random_ratio(1, 8) {
                         self.script()
@@ -54,7 +58,7 @@ impl Generator {
                         self.command()
                     });
                 }
-                commands.extend([self.fill("%end"), words("UNWATCH")]);
+                commands.extend([self.fill("%end"), split_command("UNWATCH")]);
             }
             21..=35 => commands.push(self.script()),
             _ => commands.push(self.command()),
@@ -62,7 +66,7 @@ impl Generator {
         commands
     }
 
-    fn script(&mut self) -> Words {
+    fn script(&mut self) -> CommandArgs {
         let command = self.command();
         // Redis 7.0 words these errors otherwise than 7.2 does, and checks subcommands before it refuses the command.
         if matches!(command.first().map(Vec::as_slice), Some(b"CLIENT" | b"CONFIG")) {
@@ -72,17 +76,17 @@ impl Generator {
         [vec![name.into(), self.pick(&SCRIPTS).into(), b"0".into()], command].concat()
     }
 
-    fn command(&mut self) -> Words {
+    fn command(&mut self) -> CommandArgs {
         let template = self.pick(&TEMPLATES.split('|').collect::<Vec<_>>());
         self.fill(template)
     }
 
-    fn fill(&mut self, template: &str) -> Words {
+    fn fill(&mut self, template: &str) -> CommandArgs {
         let mut command = Vec::new();
-        for word in template.split(' ') {
-            match word.strip_prefix('?') {
+        for token in template.split(' ') {
+            match token.strip_prefix('?') {
                 Some(_) if self.random.random() => {}
-                optional => command.extend(self.word(optional.unwrap_or(word))),
+                optional => command.extend(self.expand(optional.unwrap_or(token))),
             }
         }
         command
@@ -92,8 +96,8 @@ impl Generator {
         *choices.choose(&mut self.random).expect("choices")
     }
 
-    fn word(&mut self, word: &str) -> Words {
-        let choices: &[&[u8]] = match word {
+    fn expand(&mut self, expand: &str) -> CommandArgs {
+        let choices: &[&[u8]] = match expand {
             "%s" => &[b"a", b"b", b"ab", b"user:1", b"\xff\0\r\n", "é\u{10fe80}".as_bytes()],
             "%h" => &[b"h", b"h*", b"h\xc3"],
             "%f" => &[b"f1", b"f2"],
@@ -110,14 +114,14 @@ impl Generator {
             "%k" => {
                 return {
                     let class = self.pick(&["%s", "%s", "%h"]);
-                    self.word(class)
+                    self.expand(class)
                 };
             }
             "%ex" | "%px" | "%exat" | "%pxat" if self.random.random_ratio(3, 4) => {
-                return vec![self.time(word).to_string().into()];
+                return vec![self.time(expand).to_string().into()];
             }
             _ => {
-                let Some(choices) = choices_of(word) else { return vec![word.into()] };
+                let Some(choices) = placeholder_choices(expand) else { return vec![expand.into()] };
                 let template = self.pick(&choices.split('|').collect::<Vec<_>>());
                 return self.fill(template);
             }
@@ -141,8 +145,8 @@ impl Generator {
     }
 }
 
-fn choices_of(word: &str) -> Option<&'static str> {
-    Some(match word {
+fn placeholder_choices(expand: &str) -> Option<&'static str> {
+    Some(match expand {
         "%n" => {
             "0|1|-1|5|-17|9223372036854775807|-9223372036854775808|9223372036854775808|+1|-0|1.0|x"
         }

@@ -1,11 +1,11 @@
 //! Listings of very many keys, and listings whose client disconnects.
 
-use super::wire::{Reply, Wire, encode, start, words};
+use super::wire::{Reply, RespClient, encode, split_command, start};
 
 #[test]
 fn keys_is_limited_by_the_bytes_of_the_names() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     wire.fill((0..340_000).map(|number| format!("key:{number:08}")));
     assert!(
         matches!(wire.call(&[b"KEYS", b"*"]), Reply::List(_, names) if names.len() == 340_000),
@@ -17,12 +17,13 @@ fn keys_is_limited_by_the_bytes_of_the_names() {
 #[test]
 fn a_long_listing_stops_when_its_client_disconnects_and_a_short_one_finishes() {
     let (server, _dir) = start(&[]);
-    Wire::to(&server).fill((0..40_000).map(|number| format!("{}{number}", "🔑".repeat(250))));
+    RespClient::connect(&server)
+        .fill((0..40_000).map(|number| format!("{}{number}", "🔑".repeat(250))));
     let reply_after_closing = |command: &str| {
-        let mut wire = Wire::to(&server);
-        wire.send(&encode(&[words(command)])).expect("sent");
+        let mut wire = RespClient::connect(&server);
+        wire.send(&encode(&[split_command(command)])).expect("sent");
         wire.finish_sending();
-        wire.rest()
+        wire.read_to_end()
     };
     assert_eq!(reply_after_closing("KEYS other:*"), "*0\r\n");
     let slow_pattern = format!("*[{}]", "b".repeat(1_020));

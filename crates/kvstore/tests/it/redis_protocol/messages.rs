@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::wire::{Wire, begins, start};
+use super::wire::{RespClient, assert_starts_with, start};
 use crate::{
     support::{
         chromium::Browser,
@@ -37,36 +37,39 @@ fn cursor(server: &Server) -> String {
 #[test]
 fn a_key_under_the_prefix_is_an_ordinary_key() {
     let (server, _dir) = start(&[]);
-    let (mut wire, mut subscriber) = (Wire::to(&server), Wire::to(&server));
-    subscriber.ask("PSUBSCRIBE *");
-    assert_eq!(wire.ask("SET pubsub:orders:0 precious"), "+OK");
-    assert_eq!(wire.ask("PUBLISH orders first"), ":1");
-    assert_eq!(wire.ask("GET pubsub:orders:0; TTL pubsub:orders:0"), "precious; :-1");
+    let (mut wire, mut subscriber) = (RespClient::connect(&server), RespClient::connect(&server));
+    subscriber.query("PSUBSCRIBE *");
+    assert_eq!(wire.query("SET pubsub:orders:0 precious"), "+OK");
+    assert_eq!(wire.query("PUBLISH orders first"), ":1");
+    assert_eq!(wire.query("GET pubsub:orders:0; TTL pubsub:orders:0"), "precious; :-1");
     assert_eq!(
-        wire.ask("HSET pubsub:config:db url private; INCR pubsub:a:count; PUBLISH orders second"),
+        wire.query("HSET pubsub:config:db url private; INCR pubsub:a:count; PUBLISH orders second"),
         ":1; :1; :1"
     );
-    assert_eq!(wire.ask("EXPIRE pubsub:a:count 900"), ":1");
-    assert_eq!(wire.ask("PUBLISH orders third"), ":1");
+    assert_eq!(wire.query("EXPIRE pubsub:a:count 900"), ":1");
+    assert_eq!(wire.query("PUBLISH orders third"), ":1");
     for payload in ["first", "second", "third"] {
         assert_eq!(subscriber.next(), format!("[pmessage * orders {payload}]"));
     }
-    assert_eq!(wire.ask("KEYS *; DBSIZE"), "[pubsub:a:count pubsub:config:db pubsub:orders:0]; :3");
-    assert_eq!(wire.ask("FLUSHALL; GET pubsub:config:db"), "+OK; nil");
+    assert_eq!(
+        wire.query("KEYS *; DBSIZE"),
+        "[pubsub:a:count pubsub:config:db pubsub:orders:0]; :3"
+    );
+    assert_eq!(wire.query("FLUSHALL; GET pubsub:config:db"), "+OK; nil");
     assert_eq!(wire.eval("redis.call('PUBLISH', 'c', 1) return redis.call('KEYS', '*')"), "[]");
     for command in ["SET pubsub:orders:0\u{fdd0} forged", "GET pubsub:orders:0\u{fdd0}"] {
-        begins(&wire.ask(command), "-NOPERM");
+        assert_starts_with(&wire.query(command), "-NOPERM");
     }
 }
 
 #[test]
 fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
     let (server, _dir) = start(&[]);
-    let (mut wire, start) = (Wire::to(&server), cursor(&server));
-    assert_eq!(wire.ask("MSET a 1 z 2"), "+OK");
+    let (mut wire, start) = (RespClient::connect(&server), cursor(&server));
+    assert_eq!(wire.query("MSET a 1 z 2"), "+OK");
     // A message exists for one second, so each check has new ones.
     let mut publish =
-        || assert_eq!(wire.ask("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
+        || assert_eq!(wire.query("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
     for path in ["kv/", "kv/?limit=2", "kv/?delimiter=:", "kv/?preview=10"] {
         publish();
         let page = get(&server, path);
@@ -85,7 +88,7 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
             && !text(&export.stdout).contains("pubsub"),
         "{export:?}"
     );
-    assert_eq!(wire.ask("SET last 3"), "+OK");
+    assert_eq!(wire.query("SET last 3"), "+OK");
     assert_eq!(
         column(&get(&server, &format!("changes/?cursor={start}")), "changes", "key"),
         json!(["a", "z", "last"])
@@ -99,9 +102,10 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
 #[test]
 fn http_clients_receive_and_publish_messages() {
     let (server, _dir) = start(&[]);
-    let (mut wire, mut subscriber, start) = (Wire::to(&server), Wire::to(&server), cursor(&server));
-    subscriber.ask("SUBSCRIBE news");
-    assert_eq!(wire.ask("PUBLISH news hello"), ":1");
+    let (mut wire, mut subscriber, start) =
+        (RespClient::connect(&server), RespClient::connect(&server), cursor(&server));
+    subscriber.query("SUBSCRIBE news");
+    assert_eq!(wire.query("PUBLISH news hello"), ":1");
     for prefix in ["pubsub:", "pubsub:news:"] {
         let page = get(&server, &format!("changes/?cursor={start}&prefix={prefix}&limit=1"));
         assert_eq!(
@@ -119,15 +123,15 @@ fn http_clients_receive_and_publish_messages() {
 #[test]
 fn the_data_browser_shows_keys_under_the_prefix_but_no_messages() {
     let (server, _dir) = start(&[]);
-    let (mut wire, browser) = (Wire::to(&server), Browser::start());
-    assert_eq!(wire.ask("SET pubsub:first 1"), "+OK");
+    let (mut wire, browser) = (RespClient::connect(&server), Browser::start());
+    assert_eq!(wire.query("SET pubsub:first 1"), "+OK");
     browser.open(&format!("{}/kv-store/admin/#p=pubsub:", server.url));
     wait_for(&browser, "first");
     // A message would be visible for only a second, so the page records everything that it shows.
     browser.run(
         "new MutationObserver(() => window.shown += document.body.innerText).observe(document.body, { childList: true, subtree: true })",
     );
-    assert_eq!(wire.ask("PUBLISH gossip 1; SET pubsub:second 2"), ":0; +OK");
+    assert_eq!(wire.query("PUBLISH gossip 1; SET pubsub:second 2"), ":0; +OK");
     browser.wait("the second key", "window.shown?.includes('second')");
     assert_eq!(browser.run("return window.shown.includes('gossip')"), false);
 }

@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::wire::{Wire, port, start};
+use super::wire::{RespClient, port, start};
 use crate::support::running::{eventually, expect_exit, run};
 
 fn field(info: &str, name: &str) -> u64 {
@@ -17,9 +17,9 @@ fn field(info: &str, name: &str) -> u64 {
 #[test]
 fn a_plain_info_counts_commands_and_estimates_keys() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
-    wire.ask("SET a 1; SET b 2 EX 9000; SET db3:c 3; GET a; HGET a f; PUBLISH news x");
-    let info = wire.ask("INFO");
+    let mut wire = RespClient::connect(&server);
+    wire.query("SET a 1; SET b 2 EX 9000; SET db3:c 3; GET a; HGET a f; PUBLISH news x");
+    let info = wire.query("INFO");
     let names = [
         "total_commands_processed",
         "total_connections_received",
@@ -29,17 +29,17 @@ fn a_plain_info_counts_commands_and_estimates_keys() {
     assert_eq!(names.map(|name| field(&info, name)), [6, 1, 1, 0]);
     let keyspace =
         "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
-    eventually("the keys are counted", || wire.ask("INFO").ends_with(keyspace));
+    eventually("the keys are counted", || wire.query("INFO").ends_with(keyspace));
     wire.fill((0..25_000).map(|number| format!("many:{number}")));
-    eventually("the estimate follows", || wire.ask("INFO").contains("db0:keys=25002,"));
+    eventually("the estimate follows", || wire.query("INFO").contains("db0:keys=25002,"));
 }
 
 #[test]
 fn redis_cli_shows_statistics_and_the_largest_keys() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     assert_eq!(
-        wire.ask("SET small 1; SETRANGE large 99999 x; HSET hash f v; MEMORY USAGE small; MEMORY USAGE none"),
+        wire.query("SET small 1; SETRANGE large 99999 x; HSET hash f v; MEMORY USAGE small; MEMORY USAGE none"),
         "+OK; :100000; :1; :54; nil"
     );
     let cli = |arguments: &[&str]| {
@@ -58,7 +58,7 @@ fn redis_cli_shows_statistics_and_the_largest_keys() {
         "{summary}"
     );
 
-    eventually("the keys are counted", || wire.ask("INFO").contains("db0:keys=3,"));
+    eventually("the keys are counted", || wire.query("INFO").contains("db0:keys=3,"));
     let mut stat = cli(&["--stat"]).stdout(Stdio::piped()).spawn().expect("redis-cli starts");
     let line = BufReader::new(stat.stdout.take().expect("a pipe")).lines().nth(2);
     stat.kill().and(stat.wait()).expect("redis-cli ends");

@@ -2,18 +2,18 @@
 
 use std::{path::Path, process::Command};
 
-use super::wire::{Wire, port, start};
+use super::wire::{RespClient, port, start};
 use crate::support::running::{Server, expect_exit, run};
 
 /// Runs a script in a folder that outlives the test, for what it installs. `$0` is the folder of the programs' tests.
-fn in_environment(name: &str, server: &Server, script: &str) {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    std::fs::create_dir_all(&folder).expect("a folder");
+fn run_script(name: &str, server: &Server, script: &str) {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    std::fs::create_dir_all(&dir).expect("a folder");
     let mut command = Command::new("bash");
     command
         .args(["-ec", script])
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis_programs"))
-        .current_dir(folder);
+        .current_dir(dir);
     command.env("REDIS_URL", format!("redis://127.0.0.1:{}", port(server)));
     expect_exit(&run(command, b""), 0);
 }
@@ -28,7 +28,7 @@ fn programs_from_pypi_run_unchanged() {
         fi
         venv/bin/ruff check --no-cache --isolated "$0"
         venv/bin/python "$0/test_programs.py""#;
-    in_environment("redis-programs-python", &server, script);
+    run_script("redis-programs-python", &server, script);
     server.stop();
 }
 
@@ -38,7 +38,7 @@ fn programs_from_npm_run_unchanged() {
     let script = r#"cp "$0"/{package.json,package-lock.json,programs.test.mjs} .
         cmp -s package-lock.json installed || { npm ci --silent --ignore-scripts --no-audit --no-fund; cp package-lock.json installed; }
         node --test programs.test.mjs"#;
-    in_environment("redis-programs-js", &server, script);
+    run_script("redis-programs-js", &server, script);
     assert!(
         server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"),
         "HTTP shows the session of Express"
@@ -49,18 +49,14 @@ fn programs_from_npm_run_unchanged() {
 #[test]
 fn programs_in_php_run_unchanged() {
     let (server, _dir) = start(&[]);
-    in_environment(
-        "redis-programs-php",
-        &server,
-        r#"php -l "$0/programs.php"; php "$0/programs.php""#,
-    );
+    run_script("redis-programs-php", &server, r#"php -l "$0/programs.php"; php "$0/programs.php""#);
     server.stop();
 }
 
 #[test]
-fn the_cache_of_rails_runs_unchanged() {
+fn rails_cache_runs_unchanged() {
     let (server, _dir) = start(&[]);
-    in_environment(
+    run_script(
         "redis-programs-ruby",
         &server,
         r#"test -z "$(/usr/bin/ruby -wc "$0/rails_cache.rb" 2>&1 >/dev/null)"; /usr/bin/ruby "$0/rails_cache.rb""#,
@@ -78,35 +74,38 @@ fn redis_benchmark_runs_without_an_error() {
     let output = run(benchmark, b"");
     assert_eq!(expect_exit(&output, 0).matches("requests per second").count(), 7);
     assert_eq!(crate::support::running::text(&output.stderr), "");
-    let counted: u64 = Wire::to(&server).ask("GET counter:__rand_int__").parse().expect("a number");
+    let counted: u64 =
+        RespClient::connect(&server).query("GET counter:__rand_int__").parse().expect("a number");
     assert!(counted >= 1_600, "{counted} increments");
 }
 
 /// The kinds of commands that frameworks in other languages send.
 #[test]
-fn commands_of_rails_aspnet_spring_and_php_are_answered() {
+fn rails_aspnet_spring_and_php_commands_are_supported() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     assert_eq!(
-        wire.ask("SET r v PX 60500 NX; INCRBY n 2; EXPIRE n 60 NX; GETDEL r; UNLINK n"),
+        wire.query("SET r v PX 60500 NX; INCRBY n 2; EXPIRE n 60 NX; GETDEL r; UNLINK n"),
         "+OK; :2; :1; v; :1"
     );
     assert_eq!(
-        wire.ask("MULTI; HSET c absexp -1 data x; EXPIRE c 60; EXEC; HMGET c absexp data"),
+        wire.query("MULTI; HSET c absexp -1 data x; EXPIRE c 60; EXEC; HMGET c absexp data"),
         "+OK; +QUEUED; +QUEUED; [:2 :1]; [-1 x]"
     );
     assert_eq!(
-        wire.ask("HMSET s a 1; PEXPIREAT s 4102444800001; RENAME s t; HGETALL t; PEXPIRETIME t"),
+        wire.query("HMSET s a 1; PEXPIREAT s 4102444800001; RENAME s t; HGETALL t; PEXPIRETIME t"),
         "+OK; :1; +OK; [a 1]; :4102444800001"
     );
     let flush_group = "local cursor, deleted = '0', 0 repeat local page = redis.call('SCAN', cursor, 'MATCH', 'wp:*') cursor = page[1] \
         for _, key in ipairs(page[2]) do deleted = deleted + redis.call('DEL', key) end until cursor == '0' return deleted";
-    wire.ask(&(0..2_500).map(|number| format!("SET wp:{number} v")).collect::<Vec<_>>().join("; "));
-    assert_eq!((wire.eval(flush_group), wire.ask("DBSIZE")), (":2500".into(), ":2".into()));
+    wire.query(
+        &(0..2_500).map(|number| format!("SET wp:{number} v")).collect::<Vec<_>>().join("; "),
+    );
+    assert_eq!((wire.eval(flush_group), wire.query("DBSIZE")), (":2500".into(), ":2".into()));
 }
 
 #[test]
-fn the_first_example_of_the_page_prints_what_it_says() {
+fn first_example_in_the_manual_prints_the_documented_output() {
     let (server, _dir) = start(&[]);
     let page = std::fs::read_to_string(
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/redis.md"),

@@ -2,12 +2,12 @@
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use super::wire::{Wire, begins, start};
+use super::wire::{RespClient, assert_starts_with, start};
 
 #[test]
 fn numbers_keep_all_their_digits() {
     let (server, _dir) = start(&[]);
-    let (mut wire, mut random) = (Wire::to(&server), StdRng::seed_from_u64(1));
+    let (mut wire, mut random) = (RespClient::connect(&server), StdRng::seed_from_u64(1));
     let numbers: Vec<f64> = (0..500)
         .map(|_| random.random::<f64>() * 10_f64.powi(random.random_range(-30..30)))
         .collect();
@@ -29,7 +29,7 @@ fn numbers_keep_all_their_digits() {
 #[test]
 fn settings_and_errors_do_not_outlive_a_script() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     // Each thread has an interpreter, so a later script may run on any of them.
     for _ in 0..20 {
         assert_eq!(
@@ -39,10 +39,13 @@ fn settings_and_errors_do_not_outlive_a_script() {
             ":1000"
         );
     }
-    begins(&wire.eval("error({})"), "-ERR unknown error script: ");
-    begins(
+    assert_starts_with(&wire.eval("error({})"), "-ERR unknown error script: ");
+    assert_starts_with(
         &wire.eval("\nreturn string.format('%d', {})"),
         "-ERR user_script:2: invalid argument #2",
     );
-    begins(&wire.eval("return unpack({}, 1, 2^30)"), "-ERR the script needs too much memory");
+    assert_starts_with(
+        &wire.eval("return unpack({}, 1, 2^30)"),
+        "-ERR the script needs too much memory",
+    );
 }

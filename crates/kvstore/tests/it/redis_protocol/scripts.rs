@@ -1,11 +1,13 @@
 //! Scripts that loop, eat memory, fail or reach for what is not theirs.
 
-use super::wire::{Reply, TOO_LONG, Wire, begins, encode, script, start, words};
+use super::wire::{
+    Reply, RespClient, TIMEOUT_ERROR, assert_starts_with, encode, script, split_command, start,
+};
 
 #[test]
-fn whatever_ends_a_script_undoes_it() {
+fn failed_script_is_rolled_back_regardless_of_the_cause() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     for (ending, error) in [
         ("error('stop')", "-ERR user_script:1: stop"),
         ("redis.call('LPUSH', 'l', 1)", "-ERR Unknown Redis command called from script"),
@@ -36,8 +38,11 @@ fn whatever_ends_a_script_undoes_it() {
         ),
     ] {
         let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = from + i end return all end";
-        begins(&wire.eval(&format!("{numbers} redis.call('SET', 'k', 'written') {ending}")), error);
-        assert_eq!(wire.ask("DBSIZE"), ":0", "after {ending}");
+        assert_starts_with(
+            &wire.eval(&format!("{numbers} redis.call('SET', 'k', 'written') {ending}")),
+            error,
+        );
+        assert_eq!(wire.query("DBSIZE"), ":0", "after {ending}");
     }
     for text in [
         "return (".to_owned(),
@@ -45,15 +50,15 @@ fn whatever_ends_a_script_undoes_it() {
         format!("return {}1", "(".repeat(50_000)),
         format!("return 1{}", "+x".repeat(50_000)),
     ] {
-        begins(&wire.eval(&text), "-ERR Error compiling script");
+        assert_starts_with(&wire.eval(&text), "-ERR Error compiling script");
     }
     assert_eq!(wire.eval("redis.call('INCR', 'once') return #string.rep('x', 5e6)"), ":5000000");
     assert_eq!(
-        wire.ask("GET once"),
+        wire.query("GET once"),
         "1",
         "a script that is tried again with a larger heap writes once"
     );
-    begins(
+    assert_starts_with(
         &wire.eval("#!lua flags=no-writes\nreturn redis.call('DEL', 'once')"),
         "-ERR Write commands are not allowed",
     );
@@ -61,22 +66,22 @@ fn whatever_ends_a_script_undoes_it() {
 }
 
 #[test]
-fn a_script_that_loops_ends_and_holds_up_no_other_key() {
+fn looping_script_times_out_and_does_not_block_other_keys() {
     let (server, _dir) = start(&[]);
-    let (mut looping, mut other) = (Wire::to(&server), Wire::to(&server));
+    let (mut looping, mut other) = (RespClient::connect(&server), RespClient::connect(&server));
     looping
         .send(b"EVAL \"redis.call('SET', KEYS[1], 1) while true do pcall(function() while true do end end) end\" 1 k\r\n")
         .expect("sent");
-    assert_eq!(other.ask("INCR n; GET k"), ":1; nil");
+    assert_eq!(other.query("INCR n; GET k"), ":1; nil");
     assert_eq!(other.eval("return redis.call('INCR', 'n')"), ":2");
-    assert_eq!(looping.next(), TOO_LONG);
-    assert_eq!(looping.ask("GET k"), "nil");
+    assert_eq!(looping.next(), TIMEOUT_ERROR);
+    assert_eq!(looping.query("GET k"), "nil");
 }
 
 #[test]
-fn a_script_reaches_nothing_outside_and_leaves_nothing_to_the_next() {
+fn script_is_sandboxed_and_cannot_modify_globals() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     for name in [
         "os",
         "io",
@@ -109,7 +114,7 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_to_the_next() {
 
 /// Each of these outlasts `DEADLINE` within one call of Luau's own library, which does not look at the time.
 #[test]
-fn a_long_search_or_sort_does_not_outlast_the_time_of_a_script() {
+fn long_search_or_sort_stops_at_the_script_deadline() {
     let (server, _dir) = start(&[]);
     let mut waiting = [
         "local a = string.rep('a', 3e6) return (a .. a):find(a .. 'b', 1, true)",
@@ -117,29 +122,29 @@ fn a_long_search_or_sort_does_not_outlast_the_time_of_a_script() {
          for i = 1, 1e6 do t[i] = long[i % 16 + 1] end table.sort(t)",
     ]
     .map(|script| {
-        let mut wire = Wire::to(&server);
+        let mut wire = RespClient::connect(&server);
         wire.send(&encode(&[["EVAL", script, "0"].map(Into::into).into()])).expect("sent");
         wire
     });
-    waiting.iter_mut().for_each(|wire| assert_eq!(wire.next(), TOO_LONG));
+    waiting.iter_mut().for_each(|wire| assert_eq!(wire.next(), TIMEOUT_ERROR));
     let found = "local p, t = string.rep('a.%\\0\\255[', 50), {3, 1, 2} table.sort(t) \
         return {{('xy' .. p):find(p, 2, true)}, {string.find(p:sub(2), p, 1, true)}, {('a.b'):find('(%.)')}, t, type(table.move)}";
-    assert_eq!(Wire::to(&server).eval(found), "[[:3 :302] [] [:2 :2 .] [:1 :2 :3] nil]");
+    assert_eq!(RespClient::connect(&server).eval(found), "[[:3 :302] [] [:2 :2 .] [:1 :2 :3] nil]");
 }
 
 #[test]
-fn the_errors_of_scripts_count_for_the_size_of_a_reply() {
+fn script_errors_count_toward_the_reply_size_limit() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let commands = [
-        vec![words("MULTI")],
-        vec![words("EVAL error({err=('x'):rep(9e6)}) 0"); 8],
-        vec![words("EXEC")],
+        vec![split_command("MULTI")],
+        vec![split_command("EVAL error({err=('x'):rep(9e6)}) 0"); 8],
+        vec![split_command("EXEC")],
     ]
     .concat();
     let reply = wire.pipeline(&commands).expect("replies").pop().expect("one").to_string();
     assert!(
-        reply.starts_with("-ERR the reply is too large") || reply == TOO_LONG,
+        reply.starts_with("-ERR the reply is too large") || reply == TIMEOUT_ERROR,
         "{} bytes",
         reply.len()
     );
@@ -147,9 +152,9 @@ fn the_errors_of_scripts_count_for_the_size_of_a_reply() {
 
 /// The arguments fill the first heap that a script gets at some point in this range.
 #[test]
-fn a_command_with_thousands_of_arguments_gets_a_reply_at_every_heap_size() {
+fn script_with_thousands_of_arguments_works_at_every_heap_size() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     for count in (3_000..=10_000).step_by(100) {
         let arguments = (0..count).map(|number| format!("{number:060}").into_bytes());
         let command = script("return #redis.call('pubsub', 'numsub', unpack(ARGV))", &[])
@@ -164,7 +169,7 @@ fn a_command_with_thousands_of_arguments_gets_a_reply_at_every_heap_size() {
     wire.fill((0..6_500).map(|number| format!("cache:{number:054}")));
     let delete = "local keys = redis.call('KEYS', 'cache:*') \
         for i = 1, #keys, 5000 do redis.call('DEL', unpack(keys, i, math.min(i + 4999, #keys))) end return #keys";
-    assert_eq!((wire.eval(delete), wire.ask("DBSIZE")), (":6500".into(), ":0".into()));
+    assert_eq!((wire.eval(delete), wire.query("DBSIZE")), (":6500".into(), ":0".into()));
     server.stop();
 }
 
@@ -181,16 +186,16 @@ fn native_loops_stop_at_the_deadline() {
         "redis.call('HSET', 'h', ('a'):rep(9e6), 1) redis.call('HSCAN', 'h', 0, 'MATCH', '*[' .. ('b'):rep(1e3) .. 'a]x')".into(),
     ];
     let mut waiting = scripts.each_ref().map(|text| {
-        let mut wire = Wire::to(&server);
+        let mut wire = RespClient::connect(&server);
         wire.send(&encode(&[script(text, &[])])).expect("sent");
         wire
     });
     for (wire, text) in waiting.iter_mut().zip(&scripts) {
-        assert_eq!(wire.next(), TOO_LONG, "{text}");
+        assert_eq!(wire.next(), TIMEOUT_ERROR, "{text}");
     }
     let long_set = "return ('a'):rep(1e6):match('[' .. ('b'):rep(1e6) .. 'a]*')";
-    begins(
-        &Wire::to(&server).eval(long_set),
+    assert_starts_with(
+        &RespClient::connect(&server).eval(long_set),
         "-ERR user_script:1: the pattern is too long for a string of this size",
     );
 }
@@ -198,11 +203,12 @@ fn native_loops_stop_at_the_deadline() {
 #[test]
 fn a_script_in_use_is_not_evicted_by_other_scripts() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
-    let sha = wire.ask("SCRIPT LOAD return'kept'");
+    let mut wire = RespClient::connect(&server);
+    let sha = wire.query("SCRIPT LOAD return'kept'");
     for number in 0..1_100 {
         assert!(
-            wire.ask(&format!("SCRIPT LOAD return({number}); EVALSHA {sha} 0")).ends_with("; kept"),
+            wire.query(&format!("SCRIPT LOAD return({number}); EVALSHA {sha} 0"))
+                .ends_with("; kept"),
             "after {number} scripts"
         );
     }

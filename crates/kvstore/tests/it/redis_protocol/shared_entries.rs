@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::wire::{Reply, Wire, begins, start, words};
+use super::wire::{Reply, RespClient, assert_starts_with, split_command, start};
 use crate::support::running::{eventually, expect_exit};
 
 #[test]
-fn what_one_protocol_writes_the_other_reads() {
+fn each_protocol_reads_the_writes_of_the_other() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0).trim().to_owned();
-    wire.ask("SET text hello PX 9000500; HSET user name Ada; INCR visits; SELECT 3; SET text other; SELECT 0");
+    wire.query("SET text hello PX 9000500; HSET user name Ada; INCR visits; SELECT 3; SET text other; SELECT 0");
     assert_eq!(
         [get("text"), get("user"), get("visits"), get("db3:text")],
         ["hello", r#"{"name":"Ada"}"#, "1", "other"]
@@ -31,20 +31,20 @@ fn what_one_protocol_writes_the_other_reads() {
         0,
     );
     assert_eq!(
-        wire.ask("TYPE document; HGETALL document; HSET document name Grace"),
+        wire.query("TYPE document; HGETALL document; HSET document name Grace"),
         r#"+hash; [age 36.0 tags ["a"] name Ada]; :0"#
     );
-    assert_eq!(wire.ask("GET document"), r#"{"age":36.0,"tags":["a"],"name":"Grace"}"#);
-    begins(&wire.ask("APPEND document x"), "-WRONGTYPE");
-    assert_eq!(wire.ask("SETRANGE visits 0 {}; TYPE visits"), ":2; +string");
+    assert_eq!(wire.query("GET document"), r#"{"age":36.0,"tags":["a"],"name":"Grace"}"#);
+    assert_starts_with(&wire.query("APPEND document x"), "-WRONGTYPE");
+    assert_eq!(wire.query("SETRANGE visits 0 {}; TYPE visits"), ":2; +string");
 
     assert_eq!(
-        wire.ask("SET brief 1 PX 30; SET far 1 PXAT 9000000000000000000; PEXPIRETIME far"),
+        wire.query("SET brief 1 PX 30; SET far 1 PXAT 9000000000000000000; PEXPIRETIME far"),
         "+OK; +OK; :253370764800000"
     );
-    eventually("the key expires", || wire.ask("EXISTS brief") == ":0");
+    eventually("the key expires", || wire.query("EXISTS brief") == ":0");
     assert_eq!(
-        wire.ask("MULTI; CLIENT SETNAME me; EXEC; CLIENT GETNAME"),
+        wire.query("MULTI; CLIENT SETNAME me; EXEC; CLIENT GETNAME"),
         "+OK; +QUEUED; [+OK]; me"
     );
     wire.send(b"CLIENT REPLY OFF\nSET quiet 1\nGET quiet\nCLIENT REPLY ON\nCLIENT REPLY SKIP\nINCR quiet\nGET quiet\n").expect("sent");
@@ -58,15 +58,15 @@ fn what_one_protocol_writes_the_other_reads() {
 }
 
 #[test]
-fn listings_pass_over_other_databases_and_go_on_across_pages() {
+fn listings_skip_other_databases_and_continue_across_pages() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let names: BTreeSet<String> = (0..12_000)
         .map(|number| format!("{}{number}", ["a", "db", "db1", "z"].get(number % 4).expect("one")))
         .collect();
-    let sets: Vec<_> = names.iter().map(|name| words(&format!("SET {name} 1"))).collect();
+    let sets: Vec<_> = names.iter().map(|name| split_command(&format!("SET {name} 1"))).collect();
     for database in ["SELECT 1", "SELECT 0"] {
-        wire.ask(database);
+        wire.query(database);
         wire.pipeline(&sets).expect("replies");
     }
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
@@ -83,8 +83,8 @@ fn listings_pass_over_other_databases_and_go_on_across_pages() {
     }
     assert!(found.iter().eq(&names), "{} of {} keys", found.len(), names.len());
     assert_eq!(
-        wire.ask("DBSIZE; KEYS z1199?; FLUSHDB; DBSIZE"),
+        wire.query("DBSIZE; KEYS z1199?; FLUSHDB; DBSIZE"),
         ":12000; [z11991 z11995 z11999]; +OK; :0"
     );
-    assert_eq!(wire.ask("INFO keyspace"), "# Keyspace\r\ndb1:keys=12000,expires=0,avg_ttl=0\r\n");
+    assert_eq!(wire.query("INFO keyspace"), "# Keyspace\r\ndb1:keys=12000,expires=0,avg_ttl=0\r\n");
 }

@@ -1,33 +1,36 @@
 //! Commands and pipelines that are larger than a batch, a snapshot or the buffers of a socket.
 
-use super::wire::{Reply, Wire, begins, encode, start, words};
+use super::wire::{Reply, RespClient, assert_starts_with, encode, split_command, start};
 use crate::support::running::eventually;
 
 /// Spring, Nextcloud and cachelib clear a cache so.
 #[test]
-fn del_takes_all_that_keys_gives() {
+fn del_accepts_every_key_that_keys_returns() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     for part in 0..3 {
         let pairs =
             (0..7_000).map(|number| format!(" cache:{part}:{number} v")).collect::<String>();
-        assert_eq!(wire.ask(&format!("MSET{pairs}")), "+OK");
+        assert_eq!(wire.query(&format!("MSET{pairs}")), "+OK");
     }
-    let keys = wire.ask("KEYS cache:*");
+    let keys = wire.query("KEYS cache:*");
     let keys = keys.trim_matches(['[', ']']);
-    begins(&wire.ask(&format!("DEL {keys} {}", "k".repeat(256))), "-ERR the key has 256 bytes");
+    assert_starts_with(
+        &wire.query(&format!("DEL {keys} {}", "k".repeat(256))),
+        "-ERR the key has 256 bytes",
+    );
     assert_eq!(
-        wire.ask(&format!("SET other 1; DEL cache:0:0 absent {keys}; KEYS *")),
+        wire.query(&format!("SET other 1; DEL cache:0:0 absent {keys}; KEYS *")),
         "+OK; :21000; [other]"
     );
 }
 
 #[test]
-fn exists_and_mget_take_values_that_are_more_than_a_snapshot_holds() {
+fn exists_and_mget_handle_values_beyond_the_snapshot_size_limit() {
     let (server, _dir) = start(&[]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     assert_eq!(
-        wire.ask("SETRANGE a 8999999 a; SETRANGE b 8999999 b; EXISTS a b c; TTL a"),
+        wire.query("SETRANGE a 8999999 a; SETRANGE b 8999999 b; EXISTS a b c; TTL a"),
         ":9000000; :9000000; :2; :-1"
     );
     let Reply::List(_, values) = wire.call(&[b"MGET", b"a", b"c", b"b"]) else {
@@ -40,29 +43,36 @@ fn exists_and_mget_take_values_that_are_more_than_a_snapshot_holds() {
 }
 
 #[test]
-fn a_transaction_writes_no_more_than_a_request_and_a_pipeline_any_amount() {
+fn body_size_limit_applies_to_transactions_but_not_to_pipelines() {
     let (server, _dir) = start(&["--max-value-bytes", "100000", "--max-body-bytes", "250000"]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let (writes, too_large) = (
         "SETRANGE a 99999 x; SETRANGE b 99999 x; SETRANGE c 99999 x",
         "-ERR a transaction writes at most 250000 bytes",
     );
-    begins(
-        &wire.ask(&format!("MULTI; {writes}; EXEC")),
+    assert_starts_with(
+        &wire.query(&format!("MULTI; {writes}; EXEC")),
         &format!("+OK; +QUEUED; +QUEUED; +QUEUED; {too_large}"),
     );
-    begins(&wire.eval("for i = 1, 3 do redis.pcall('SETRANGE', i, 99999, 'x') end"), too_large);
+    assert_starts_with(
+        &wire.eval("for i = 1, 3 do redis.pcall('SETRANGE', i, 99999, 'x') end"),
+        too_large,
+    );
     assert_eq!(wire.eval("for i = 1, 9 do redis.call('SETRANGE', 'a', 99999, i) end return redis.call('DEL', 'a')"), ":1");
-    assert_eq!(wire.ask(&format!("DBSIZE; {writes}; DBSIZE")), ":0; :100000; :100000; :100000; :3");
+    assert_eq!(
+        wire.query(&format!("DBSIZE; {writes}; DBSIZE")),
+        ":0; :100000; :100000; :100000; :3"
+    );
 }
 
 #[test]
-fn writes_of_a_pipeline_that_do_not_fit_into_memory_together_go_one_by_one() {
+fn pipelined_writes_that_exceed_memory_are_run_individually() {
     let (server, _dir) = start(&["--memory-mb", "128"]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     for command in ["SETRANGE # 1999999 x", "EXPIRE # 9000"] {
-        let commands: Vec<_> =
-            (0..30).map(|number| words(&command.replace('#', &number.to_string()))).collect();
+        let commands: Vec<_> = (0..30)
+            .map(|number| split_command(&command.replace('#', &number.to_string())))
+            .collect();
         let replies = wire.pipeline(&commands).expect("replies");
         assert!(
             replies.iter().all(|reply| matches!(reply, Reply::Line(':', number) if number != "0")),
@@ -74,33 +84,37 @@ fn writes_of_a_pipeline_that_do_not_fit_into_memory_together_go_one_by_one() {
 /// redis-py sends a whole pipeline before it reads. The replies here are more than the sockets hold, and the commands after them more
 /// than is read ahead.
 #[test]
-fn a_pipeline_that_is_sent_whole_before_the_first_read_does_not_stall() {
+fn pipeline_sent_entirely_before_reading_does_not_stall() {
     let (server, _dir) = start(&["--max-body-bytes", "16777216"]);
-    let (mut wire, text) = (Wire::to(&server), "x".repeat(60_000));
-    wire.send(&encode(&[words(&format!("ECHO {text}"))]).repeat(200)).expect("the server reads on");
-    wire.send(&encode(&[words(&format!("COMMAND INFO {text}"))]).repeat(1_000))
+    let (mut wire, text) = (RespClient::connect(&server), "x".repeat(60_000));
+    wire.send(&encode(&[split_command(&format!("ECHO {text}"))]).repeat(200))
+        .expect("the server reads on");
+    wire.send(&encode(&[split_command(&format!("COMMAND INFO {text}"))]).repeat(1_000))
         .expect("the server reads on");
     wire.send(b"QUIT\r\n").expect("sent");
     let expected =
         format!("$60000\r\n{text}\r\n").repeat(200) + &"*1\r\n$-1\r\n".repeat(1_000) + "+OK\r\n";
-    assert!(wire.rest() == expected, "replies are missing, or out of order");
+    assert!(wire.read_to_end() == expected, "replies are missing, or out of order");
 }
 
 #[test]
 fn values_that_can_never_fit_into_memory_together_get_a_permanent_error() {
     let (server, _dir) = start(&["--memory-mb", "128"]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     let keys: Vec<String> = (0..30).map(|number| number.to_string()).collect();
     keys.iter()
-        .for_each(|key| assert_eq!(wire.ask(&format!("SETRANGE {key} 1048575 x")), ":1048576"));
+        .for_each(|key| assert_eq!(wire.query(&format!("SETRANGE {key} 1048575 x")), ":1048576"));
     let (mget, too_large) = (format!("MGET {}", keys.join(" ")), "-ERR the values are larger than");
-    begins(&wire.ask(&mget), too_large);
-    begins(&wire.ask(&format!("MULTI; {mget}; EXEC")), &format!("+OK; +QUEUED; {too_large}"));
-    begins(
+    assert_starts_with(&wire.query(&mget), too_large);
+    assert_starts_with(
+        &wire.query(&format!("MULTI; {mget}; EXEC")),
+        &format!("+OK; +QUEUED; {too_large}"),
+    );
+    assert_starts_with(
         &wire.eval("for i = 1, 40 do redis.call('SETRANGE', 'new' .. i, 1048575, 'x') end"),
         too_large,
     );
-    begins(
+    assert_starts_with(
         &wire.eval("local s = 'x' while true do s = s .. s end"),
         "-ERR the script needs too much memory",
     );
@@ -109,20 +123,20 @@ fn values_that_can_never_fit_into_memory_together_get_a_permanent_error() {
 #[test]
 fn clients_that_do_not_read_their_replies_stay_within_the_memory_budget() {
     let (server, _dir) = start(&["--memory-mb", "128"]);
-    let mut wire = Wire::to(&server);
+    let mut wire = RespClient::connect(&server);
     // The second value contains an escape, so its replies are copies instead of slices of the stored value.
-    assert_eq!(wire.ask(&format!("HSET h plain {0} escaped {0}\"", "v".repeat(4_096))), ":2");
+    assert_eq!(wire.query(&format!("HSET h plain {0} escaped {0}\"", "v".repeat(4_096))), ":2");
     let commands =
         ["plain", "escaped"].map(|field| format!("HMGET h{}", format!(" {field}").repeat(15_000)));
     let stall = |command: &String| {
-        let mut wire = Wire::to(&server);
-        wire.send(&encode(&[words(command)])).expect("sent");
+        let mut wire = RespClient::connect(&server);
+        wire.send(&encode(&[split_command(command)])).expect("sent");
         eventually("the reply begins", || wire.has_reply());
         wire
     };
-    let mut stalled: Vec<Wire> = commands.iter().cycle().take(12).map(stall).collect();
+    let mut stalled: Vec<RespClient> = commands.iter().cycle().take(12).map(stall).collect();
     let peak_mib = server.memory_kib("VmHWM:") / 1_024;
     assert!(peak_mib < 128 + 64, "the server used {peak_mib} MiB");
-    begins(&stalled.pop().expect("a client").next(), "-ERR the reply is too large");
-    assert_eq!(wire.ask("SETRANGE large 999999 x; HLEN h"), ":1000000; :2");
+    assert_starts_with(&stalled.pop().expect("a client").next(), "-ERR the reply is too large");
+    assert_eq!(wire.query("SETRANGE large 999999 x; HLEN h"), ":1000000; :2");
 }

@@ -12,9 +12,9 @@ use crate::support::running::{DEADLINE, Server};
 
 pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
-pub(super) const TOO_LONG: &str = "-ERR it has run for too long, and was undone";
+pub(super) const TIMEOUT_ERROR: &str = "-ERR it has run for too long, and was undone";
 
-pub(super) type Words = Vec<Vec<u8>>;
+pub(super) type CommandArgs = Vec<Vec<u8>>;
 
 /// A reply, with the byte that names its type.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,11 +37,11 @@ impl fmt::Display for Reply {
     }
 }
 
-pub(super) fn words(line: &str) -> Words {
+pub(super) fn split_command(line: &str) -> CommandArgs {
     line.split(' ').map(Into::into).collect()
 }
 
-pub(super) fn encode(commands: &[Words]) -> Vec<u8> {
+pub(super) fn encode(commands: &[CommandArgs]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in commands {
         bytes.extend(format!("*{}\r\n", command.len()).bytes());
@@ -59,20 +59,22 @@ pub(crate) fn start(arguments: &[&str]) -> (Server, TempDir) {
 }
 
 pub(crate) fn port(server: &Server) -> u16 {
-    let said = server.said();
-    let line =
-        said.lines().find(|line| line.starts_with("  Redis ")).expect("the banner has the address");
+    let output = server.log();
+    let line = output
+        .lines()
+        .find(|line| line.starts_with("  Redis "))
+        .expect("the banner has the address");
     line.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
-pub(super) struct Wire(BufReader<TcpStream>);
+pub(super) struct RespClient(BufReader<TcpStream>);
 
-impl Wire {
-    pub(super) fn to(server: &Server) -> Self {
-        Self::at(port(server))
+impl RespClient {
+    pub(super) fn connect(server: &Server) -> Self {
+        Self::connect_to_port(port(server))
     }
 
-    pub(super) fn at(port: u16) -> Self {
+    pub(super) fn connect_to_port(port: u16) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
         stream
             .set_read_timeout(Some(DEADLINE))
@@ -107,7 +109,7 @@ impl Wire {
     /// Stores the value 1 under each of these keys.
     pub(super) fn fill(&mut self, keys: impl Iterator<Item = String>) {
         for keys in keys.collect::<Vec<_>>().chunks(10_000) {
-            assert_eq!(self.ask(&format!("MSET {} 1", keys.join(" 1 "))), "+OK");
+            assert_eq!(self.query(&format!("MSET {} 1", keys.join(" 1 "))), "+OK");
         }
     }
 
@@ -142,7 +144,7 @@ impl Wire {
     }
 
     /// All that comes until the server closes the connection.
-    pub(super) fn rest(mut self) -> String {
+    pub(super) fn read_to_end(mut self) -> String {
         let mut bytes = Vec::new();
         if let Err(error) = self.0.read_to_end(&mut bytes) {
             assert_eq!(error.kind(), io::ErrorKind::ConnectionReset, "the connection stays open");
@@ -150,7 +152,7 @@ impl Wire {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    pub(super) fn pipeline(&mut self, commands: &[Words]) -> io::Result<Vec<Reply>> {
+    pub(super) fn pipeline(&mut self, commands: &[CommandArgs]) -> io::Result<Vec<Reply>> {
         self.send(&encode(commands))?;
         commands.iter().map(|_| self.read()).collect()
     }
@@ -162,9 +164,10 @@ impl Wire {
     }
 
     /// Sends commands with `; ` between them as one pipeline, and gives their replies so.
-    pub(super) fn ask(&mut self, commands: &str) -> String {
-        let replies =
-            self.pipeline(&commands.split("; ").map(words).collect::<Vec<_>>()).expect("replies");
+    pub(super) fn query(&mut self, commands: &str) -> String {
+        let replies = self
+            .pipeline(&commands.split("; ").map(split_command).collect::<Vec<_>>())
+            .expect("replies");
         replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
@@ -172,11 +175,11 @@ impl Wire {
     pub(super) fn eval(&mut self, script: &str) -> String {
         let mut replies =
             (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
-        replies.find(|reply| reply != TOO_LONG).expect("the script ends in time")
+        replies.find(|reply| reply != TIMEOUT_ERROR).expect("the script ends in time")
     }
 }
 
-pub(super) fn script(text: &str, keys: &[&str]) -> Words {
+pub(super) fn script(text: &str, keys: &[&str]) -> CommandArgs {
     ["EVAL", text, &keys.len().to_string()]
         .iter()
         .chain(keys)
@@ -185,6 +188,6 @@ pub(super) fn script(text: &str, keys: &[&str]) -> Words {
 }
 
 #[track_caller]
-pub(super) fn begins(reply: &str, start: &str) {
-    assert!(reply.starts_with(start), "{reply:?} does not begin with {start:?}");
+pub(super) fn assert_starts_with(reply: &str, prefix: &str) {
+    assert!(reply.starts_with(prefix), "{reply:?} does not begin with {prefix:?}");
 }

@@ -1,4 +1,4 @@
 //! Rules for the source tree that the compiler does not check.
 
-mod rings;
+mod module_cycles;
 mod tidy;

@@ -12,7 +12,7 @@ use figment::{
 use serde_json::Value;
 
 /// The arrows between our crates, those of tests included. An arrow that is not here needs a reason, and a line here.
-const ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-types", &[]),
     ("kvstore-tls", &[]),
     ("kvstore-net", &[]),
@@ -56,7 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-models", &[]),
 ];
 /// Arrows of tests alone.
-const TEST_ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_DEV_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-net", &["kvstore-tls"]),
     ("kvstore-objects", &["kvstore-testkit"]),
     ("kvstore-embedded", &["kvstore-conformance", "kvstore-testkit"]),
@@ -81,16 +81,16 @@ const HTTP_CRATES: &[&str] = &[
     "tower-http",
     "utoipa",
 ];
-const KNOW_HTTP: &[&str] =
+const MAY_USE_HTTP: &[&str] =
     &["kvstore-api", "kvstore-client", "kvstore-objects", "kvstore-bench", "kvstore-torture"];
-const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded"];
-const READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
+const MAY_USE_ROCKSDB: &[&str] = &["kvstore-embedded"];
+const MAY_READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
 /// The crates with backends, each with an `open.rs`.
 const DEPLOYMENTS: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/postgres"];
 
 /// Files that may be longer than the limit, each with its reason.
 const LONG_FILES: &[(&str, &str)] = &[];
-const LINES_MAX: usize = 500;
+const LINES_MAX: usize = 400;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -119,7 +119,7 @@ pub(crate) fn crates() -> Vec<(PathBuf, Value)> {
         .flat_map(|parent| std::fs::read_dir(root().join(parent)).expect("a folder of crates"));
     entries
         .map(|entry| entry.expect("an entry").path())
-        .map(|folder| (folder.clone(), manifest(&folder.join("Cargo.toml"))))
+        .map(|dir| (dir.clone(), manifest(&dir.join("Cargo.toml"))))
         .collect()
 }
 
@@ -136,16 +136,16 @@ const NORMAL: &[&str] = &["dependencies", "build-dependencies"];
 const ALL: &[&str] = &["dependencies", "build-dependencies", "dev-dependencies"];
 
 /// All Rust files under a folder.
-pub(crate) fn rust_files(folder: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
+pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let files = paths.flat_map(|path| if path.is_dir() { rust_files(&path) } else { vec![path] });
     files.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
 }
 
 /// Files of all crates under this folder of theirs, with their paths from the root.
-fn sources(folder: &str) -> Vec<(String, String)> {
-    let files = crates().into_iter().flat_map(|(path, _)| rust_files(&path.join(folder)));
+fn sources(dir: &str) -> Vec<(String, String)> {
+    let files = crates().into_iter().flat_map(|(path, _)| rust_files(&path.join(dir)));
     let sources: Vec<_> = files
         .map(|path| {
             (path.strip_prefix(root()).expect("under the root").display().to_string(), read(&path))
@@ -153,15 +153,15 @@ fn sources(folder: &str) -> Vec<(String, String)> {
         .collect();
     assert!(
         sources.len() > crates().len() / 2,
-        "the walk found only {} files under {folder}",
+        "the walk found only {} files under {dir}",
         sources.len()
     );
     sources
 }
 
 #[track_caller]
-fn none(faults: Vec<String>, rule: &str) {
-    assert!(faults.is_empty(), "{rule}:\n  {}", faults.join("\n  "));
+fn assert_no_violations(violations: Vec<String>, rule: &str) {
+    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
 /// Lines of code that hold a text; comments and unit tests may name what they want.
@@ -175,67 +175,70 @@ fn code_lines<'a>(source: &'a str, part: &'a str) -> impl Iterator<Item = (usize
 }
 
 #[test]
-fn crates_depend_only_along_the_arrows() {
-    let arrows: BTreeMap<_, _> = ARROWS.iter().copied().collect();
-    let mut faults = Vec::new();
+fn crates_have_only_allowed_dependencies() {
+    let allowed_by_crate: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut violations = Vec::new();
     for (_, manifest) in crates() {
         let name = name(&manifest);
-        let Some(allowed) = arrows.get(name) else {
-            faults.push(format!("{name} has no line in ARROWS"));
+        let Some(allowed) = allowed_by_crate.get(name) else {
+            violations.push(format!("{name} has no line in ARROWS"));
             continue;
         };
-        let in_tests =
-            TEST_ARROWS.iter().find(|(from, _)| *from == name).map_or(&[][..], |(_, to)| to);
+        let in_tests = ALLOWED_DEV_DEPENDENCIES
+            .iter()
+            .find(|(from, _)| *from == name)
+            .map_or(&[][..], |(_, to)| to);
         for (sections, permitted) in
             [(NORMAL, allowed.to_vec()), (ALL, [allowed, in_tests].concat())]
         {
-            for ours in
-                dependencies(&manifest, sections).into_iter().filter(|to| arrows.contains_key(to))
+            for dependency in dependencies(&manifest, sections)
+                .into_iter()
+                .filter(|to| allowed_by_crate.contains_key(to))
             {
-                if !permitted.contains(&ours) {
-                    faults.push(format!("{name} -> {ours} ({sections:?})"));
+                if !permitted.contains(&dependency) {
+                    violations.push(format!("{name} -> {dependency} ({sections:?})"));
                 }
             }
         }
     }
-    none(faults, "arrows that the design does not have");
+    assert_no_violations(violations, "arrows that the design does not have");
 }
 
 #[test]
-fn only_the_api_the_clients_and_the_tools_know_http() {
-    let mut faults = Vec::new();
+fn only_the_api_the_clients_and_the_tools_depend_on_http() {
+    let mut violations = Vec::new();
     for (_, manifest) in crates() {
         let http = dependencies(&manifest, ALL)
             .into_iter()
             .filter(|to| HTTP_CRATES.contains(to))
             .collect::<Vec<_>>();
-        if !KNOW_HTTP.contains(&name(&manifest)) && !http.is_empty() {
-            faults.push(format!("{} depends on {http:?}", name(&manifest)));
+        if !MAY_USE_HTTP.contains(&name(&manifest)) && !http.is_empty() {
+            violations.push(format!("{} depends on {http:?}", name(&manifest)));
         }
     }
-    none(faults, "HTTP belongs to api, client and objects");
+    assert_no_violations(violations, "HTTP belongs to api, client and objects");
 }
 
 #[test]
-fn only_the_embedded_store_knows_rocksdb() {
-    let know: Vec<_> = crates()
+fn only_the_embedded_store_depends_on_rocksdb() {
+    let dependents: Vec<_> = crates()
         .iter()
         .filter(|(_, manifest)| dependencies(manifest, ALL).contains("rocksdb"))
         .map(|(_, manifest)| name(manifest).to_owned())
         .collect();
     assert!(
-        know.contains(&"kvstore-embedded".to_owned()),
+        dependents.contains(&"kvstore-embedded".to_owned()),
         "the search is broken: embedded does depend on rocksdb"
     );
-    none(
-        know.into_iter().filter(|name| !KNOW_ROCKSDB.contains(&name.as_str())).collect(),
+    assert_no_violations(
+        dependents.into_iter().filter(|name| !MAY_USE_ROCKSDB.contains(&name.as_str())).collect(),
         "RocksDB belongs to embedded",
     );
 }
 
 #[test]
-fn only_the_folder_rocksdb_names_the_crate() {
-    let (mut faults, mut inside) = (Vec::new(), 0);
+fn only_the_rocksdb_module_uses_the_rocksdb_crate() {
+    let (mut violations, mut inside) = (Vec::new(), 0);
     for (path, source) in sources("src").into_iter().filter(|(path, _)| path.starts_with("crates/"))
     {
         // The module of that name is imported by `use crate::`. Unit tests count too.
@@ -246,43 +249,43 @@ fn only_the_folder_rocksdb_names_the_crate() {
         if path.starts_with("crates/embedded/src/rocksdb/") {
             inside += lines.count();
         } else {
-            faults.extend(lines.map(|line| format!("{path}: {line}")));
+            violations.extend(lines.map(|line| format!("{path}: {line}")));
         }
     }
     assert!(inside > 0, "the search is broken: rocksdb/ does name the crate");
-    none(faults, "everything else uses the trait Tables");
+    assert_no_violations(violations, "everything else uses the trait Tables");
 }
 
 #[test]
 fn only_the_binary_and_the_tools_read_the_environment() {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (path, source) in sources("src") {
-        if READ_ENVIRONMENT.iter().any(|folder| path.starts_with(folder)) {
+        if MAY_READ_ENVIRONMENT.iter().any(|dir| path.starts_with(dir)) {
             continue;
         }
         for part in ["std::env", "env::var", "env::args"] {
-            faults
+            violations
                 .extend(code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}")));
         }
     }
-    none(faults, "settings are values by the time they leave the binary");
+    assert_no_violations(violations, "settings are values by the time they leave the binary");
 }
 
 #[test]
 fn within_the_binary_only_the_settings_read_the_environment() {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (path, source) in sources("src") {
         if path.starts_with("crates/kvstore/") && !path.starts_with("crates/kvstore/src/settings") {
-            faults.extend(
+            violations.extend(
                 code_lines(&source, "std::env").map(|(at, line)| format!("{path}:{at}: {line}")),
             );
         }
     }
-    none(faults, "the environment is read in one place");
+    assert_no_violations(violations, "the environment is read in one place");
 }
 
 #[test]
-fn only_backends_make_values_without_a_check() {
+fn only_backends_create_values_without_validation() {
     let backends = [
         "crates/types/",
         "crates/storage/",
@@ -291,22 +294,25 @@ fn only_backends_make_values_without_a_check() {
         "crates/postgres/",
         "tools/conformance/",
     ];
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (path, source) in sources("src")
         .into_iter()
-        .filter(|(path, _)| !backends.iter().any(|folder| path.starts_with(folder)))
+        .filter(|(path, _)| !backends.iter().any(|dir| path.starts_with(dir)))
     {
-        faults.extend(
+        violations.extend(
             code_lines(&source, "Value::from_stored")
                 .map(|(at, line)| format!("{path}:{at}: {line}")),
         );
     }
-    none(faults, "what a client sends becomes a value by Value::new or Value::json");
+    assert_no_violations(
+        violations,
+        "what a client sends becomes a value by Value::new or Value::json",
+    );
 }
 
 #[test]
-fn only_open_names_a_backend() {
-    let mut faults = Vec::new();
+fn only_open_refers_to_concrete_backends() {
+    let mut violations = Vec::new();
     let mut opened = 0;
     for (path, source) in sources("src") {
         let backend = [
@@ -328,25 +334,30 @@ fn only_open_names_a_backend() {
         if path == "crates/embedded/src/replication.rs" {
             continue;
         }
-        for part in
-            ["RocksEngine", "RocksTables", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"]
-        {
+        for part in [
+            "RocksEngine",
+            "RocksStorage",
+            "MemoryEngine",
+            "PostgresStore",
+            "rocksdb::",
+            "memory::",
+        ] {
             let found = code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}"));
-            if DEPLOYMENTS.iter().any(|folder| path == format!("{folder}/src/open.rs")) {
+            if DEPLOYMENTS.iter().any(|dir| path == format!("{dir}/src/open.rs")) {
                 opened += found.count();
             } else {
-                faults.extend(found);
+                violations.extend(found);
             }
         }
     }
     assert!(opened > 0, "the search is broken: open.rs does name backends");
-    none(faults, "backends are named in open.rs alone");
+    assert_no_violations(violations, "backends are named in open.rs alone");
 }
 
 #[test]
-fn every_way_to_open_a_store_runs_the_suite() {
-    let open = DEPLOYMENTS.map(|folder| read(&root().join(folder).join("src/open.rs"))).concat();
-    let ways: Vec<_> = open
+fn every_open_function_is_covered_by_tests() {
+    let open = DEPLOYMENTS.map(|dir| read(&root().join(dir).join("src/open.rs"))).concat();
+    let open_functions: Vec<_> = open
         .lines()
         .filter_map(|line| {
             line.trim()
@@ -357,15 +368,16 @@ fn every_way_to_open_a_store_runs_the_suite() {
                 .map(str::to_owned)
         })
         .collect();
-    assert!(ways.len() >= 6, "open.rs opens {ways:?}");
+    assert!(open_functions.len() >= 6, "open.rs opens {open_functions:?}");
     let tests: String = DEPLOYMENTS
         .iter()
-        .flat_map(|folder| rust_files(&root().join(folder).join("tests")))
+        .flat_map(|dir| rust_files(&root().join(dir).join("tests")))
         .map(|path| read(&path))
         .collect();
-    none(
-        ways.iter()
-            .filter(|way| !tests.contains(&format!("open_{way}")))
+    assert_no_violations(
+        open_functions
+            .iter()
+            .filter(|function| !tests.contains(&format!("open_{function}")))
             .map(ToString::to_string)
             .collect(),
         "backends that the suite does not open",
@@ -373,46 +385,46 @@ fn every_way_to_open_a_store_runs_the_suite() {
 }
 
 #[test]
-fn every_module_says_what_it_is_for() {
-    let mut faults: Vec<_> = sources("src")
+fn every_file_has_a_module_comment() {
+    let mut violations: Vec<_> = sources("src")
         .into_iter()
         .filter(|(_, source)| !source.starts_with("//! "))
         .map(|(path, _)| path)
         .collect();
-    faults.extend(
+    violations.extend(
         sources("tests")
             .into_iter()
             .filter(|(_, source)| !source.starts_with("//! "))
             .map(|(path, _)| path),
     );
-    none(faults, "files that do not open with //!");
+    assert_no_violations(violations, "files that do not open with //!");
 }
 
 #[test]
 fn files_stay_short() {
-    let excused: BTreeMap<_, _> = LONG_FILES.iter().copied().collect();
+    let exempt: BTreeMap<_, _> = LONG_FILES.iter().copied().collect();
     let long: BTreeMap<_, _> = sources("src")
         .into_iter()
         .map(|(path, source)| (path, source.lines().count()))
         .filter(|(_, lines)| *lines > LINES_MAX)
         .collect();
-    none(
+    assert_no_violations(
         long.iter()
-            .filter(|(path, _)| !excused.contains_key(path.as_str()))
+            .filter(|(path, _)| !exempt.contains_key(path.as_str()))
             .map(|(path, lines)| format!("{path}: {lines} lines"))
             .collect(),
         "files to split",
     );
-    none(
-        excused.keys().filter(|path| !long.contains_key(**path)).map(ToString::to_string).collect(),
+    assert_no_violations(
+        exempt.keys().filter(|path| !long.contains_key(**path)).map(ToString::to_string).collect(),
         "excuses that are not needed",
     );
 }
 
 #[test]
-fn every_crate_takes_the_workspaces_lints() {
+fn every_crate_inherits_the_workspace_lints() {
     let lax = crates().into_iter().filter(|(_, manifest)| manifest["lints"]["workspace"] != true);
-    none(
+    assert_no_violations(
         lax.map(|(path, _)| path.display().to_string()).collect(),
         "crates without [lints] workspace = true",
     );
@@ -420,41 +432,42 @@ fn every_crate_takes_the_workspaces_lints() {
 
 #[test]
 fn one_function_decides_outcomes() {
-    let mut faults = Vec::new();
-    let mut callers = 0;
+    let mut violations = Vec::new();
+    let mut definitions = 0;
     for (path, source) in sources("src") {
         for (at, line) in code_lines(&source, "pub fn evaluate<") {
-            callers += 1;
+            definitions += 1;
             if path != "crates/types/src/evaluate.rs" {
-                faults.push(format!("{path}:{at}: {line}"));
+                violations.push(format!("{path}:{at}: {line}"));
             }
         }
     }
-    assert_eq!(callers, 1, "expected one function named evaluate");
-    none(faults, "outcomes are decided in types/src/evaluate.rs alone");
+    assert_eq!(definitions, 1, "expected one function named evaluate");
+    assert_no_violations(violations, "outcomes are decided in types/src/evaluate.rs alone");
 }
 
 /// All files under a folder.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(dir: &Path) -> Vec<PathBuf> {
     let paths =
-        std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+        std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 /// What a page names, it may load: the pages must work where there is no other network, and tell nobody that they were opened.
 #[test]
-fn served_files_name_no_other_host() {
+fn served_files_refer_to_no_external_host() {
     let web = root().join("crates/api/web");
-    let (mut faults, mut seen) = (Vec::new(), 0);
+    let (mut violations, mut seen) = (Vec::new(), 0);
     for path in files(&web) {
-        let shown = path.strip_prefix(root()).expect("under the root").display().to_string();
+        let relative_path =
+            path.strip_prefix(root()).expect("under the root").display().to_string();
         let kind = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
         if !matches!(kind, "html" | "css" | "js" | "svg") {
             continue;
         }
         seen += 1;
         let text = read(&path);
-        if shown.contains("/vendor/") {
+        if relative_path.contains("/vendor/") {
             // Bundles name standards and manuals by their URLs; what they would load is another matter, and the browser test watches it.
             for part in [
                 "cdn.",
@@ -464,33 +477,33 @@ fn served_files_name_no_other_host() {
                 "url(//",
                 "navigator.sendBeacon",
             ] {
-                faults.extend(text.contains(part).then(|| format!("{shown}: {part}")));
+                violations.extend(text.contains(part).then(|| format!("{relative_path}: {part}")));
             }
         } else {
             let text = text.replace("http://www.w3.org/2000/svg", "");
-            let named = |scheme: &str| {
+            let has_url = |scheme: &str| {
                 text.split(scheme)
                     .skip(1)
                     .any(|rest| rest.starts_with(|first: char| first.is_ascii_alphanumeric()))
             };
-            faults.extend(
+            violations.extend(
                 ["http://", "https://", "=\"//", "url(//"]
                     .iter()
-                    .filter(|part| named(part))
-                    .map(|part| format!("{shown}: {part}")),
+                    .filter(|part| has_url(part))
+                    .map(|part| format!("{relative_path}: {part}")),
             );
         }
     }
     assert!(seen >= 10, "the search is broken: only {seen} files found");
-    none(faults, "files that name another host");
+    assert_no_violations(violations, "files that name another host");
 }
 
 #[test]
-fn vendored_files_have_their_licence_and_version() {
+fn vendored_files_have_a_license_and_a_documented_version() {
     let script = read(&root().join("scripts/refresh-web-vendor.sh"));
     let vendor = root().join("crates/api/web/vendor");
-    let told = read(&vendor.join("README.md"));
-    for (variable, folder, name) in [
+    let readme = read(&vendor.join("README.md"));
+    for (variable, dir, name) in [
         ("swagger_ui", "swagger-ui", "Swagger UI"),
         ("redoc", "redoc", "ReDoc"),
         ("htm", "preact", "htm"),
@@ -500,16 +513,16 @@ fn vendored_files_have_their_licence_and_version() {
             .find_map(|line| line.strip_prefix(&format!("{variable}=")))
             .expect("a pinned version");
         assert!(
-            told.contains(&format!("{name} {version} ")),
+            readme.contains(&format!("{name} {version} ")),
             "vendor/README.md does not tell {name} {version}"
         );
-        assert!(vendor.join(folder).join("LICENSE").is_file(), "{folder} has no licence");
+        assert!(vendor.join(dir).join("LICENSE").is_file(), "{dir} has no licence");
     }
-    let folders = std::fs::read_dir(&vendor)
+    let dirs = std::fs::read_dir(&vendor)
         .expect("a folder")
         .filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
-    assert_eq!(folders.count(), 3, "a vendored folder that this test does not know");
-    none(
+    assert_eq!(dirs.count(), 3, "a vendored folder that this test does not know");
+    assert_no_violations(
         files(&vendor)
             .iter()
             .filter(|path| path.extension().is_some_and(|kind| kind == "map"))

@@ -9,22 +9,22 @@ use std::{
 };
 
 use kvstore_storage::{Clock, SystemClock};
-use kvstore_testkit::Authority;
+use kvstore_testkit::TestCa;
 use rcgen::{CertificateParams, KeyPair};
 use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-fn shown(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.display().to_string()
 }
 
 /// A certificate for another name than any that the server is reached by, and its key, in a new folder.
-fn issue(authority: &Authority, folder: &Path) -> [String; 2] {
-    fs::create_dir(folder).expect("a folder");
+fn issue(authority: &TestCa, dir: &Path) -> [String; 2] {
+    fs::create_dir(dir).expect("a folder");
     let (certificate, key) =
-        authority.issue(&["node-1"]).and_then(|issued| issued.write_to(folder)).expect("files");
-    [shown(&certificate), shown(&key)]
+        authority.issue(&["node-1"]).and_then(|issued| issued.write_to(dir)).expect("files");
+    [path_string(&certificate), path_string(&key)]
 }
 
 fn doctor(dir: &Path, [certificate, key]: &[String; 2]) -> String {
@@ -33,21 +33,25 @@ fn doctor(dir: &Path, [certificate, key]: &[String; 2]) -> String {
         "--listen",
         "127.0.0.1:0",
         "--data-dir",
-        &shown(dir),
+        &path_string(dir),
         "--tls-cert",
         certificate,
         "--tls-key",
         key,
     ]);
-    let said = text(&run(command, b"").stdout);
-    said.lines().find(|line| line.contains(" tls ")).expect("a line on the certificate").to_owned()
+    let output = text(&run(command, b"").stdout);
+    output
+        .lines()
+        .find(|line| line.contains(" tls "))
+        .expect("a line on the certificate")
+        .to_owned()
 }
 
 /// Kubernetes swaps a link to a folder, and sends no signal: the old certificate was served to its end.
 #[test]
-fn a_certificate_and_a_token_that_are_replaced_without_a_signal_are_taken() {
+fn replaced_certificate_and_token_are_reloaded_without_a_signal() {
     let (dir, authority) =
-        (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
+        (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
     let [old, new] = ["old", "new"].map(|name| {
         let files = issue(&authority, &dir.path().join(name));
         fs::write(dir.path().join(name).join("token"), name).expect("a file");
@@ -56,54 +60,57 @@ fn a_certificate_and_a_token_that_are_replaced_without_a_signal_are_taken() {
     let secret = dir.path().join("secret");
     symlink("old", &secret).expect("a link");
     let [certificate, key] = old.map(|file| file.replace("/old/", "/secret/"));
-    let token = shown(&secret.join("token"));
+    let token = path_string(&secret.join("token"));
     let server = Server::start(
         &dir.path().join("data"),
         &["--tls-cert", &certificate, "--tls-key", &key, "--token-file", &token],
     );
-    let knows_new = || {
+    let accepts_new_credentials = || {
         let mut command = kvstore(&["list", "--token", "new"]);
         command
             .env("KVSTORE_LISTEN", server.url.replace("https://", ""))
             .env("KVSTORE_TLS_CERT", &new[0]);
         run(command, b"").status.success()
     };
-    assert!(!knows_new());
+    assert!(!accepts_new_credentials());
     symlink("new", dir.path().join("next"))
         .and_then(|()| fs::rename(dir.path().join("next"), &secret))
         .expect("the link is swapped");
-    eventually("the new certificate is served, and the new token is taken", knows_new);
+    eventually(
+        "the new certificate is served, and the new token is taken",
+        accepts_new_credentials,
+    );
     assert!(!server.stop().contains("refused"));
 }
 
 /// Such containers were unhealthy though they served.
 #[test]
-fn the_health_check_of_a_container_passes_however_tls_was_set_up() {
+fn container_health_check_passes_with_any_tls_setup() {
     let (dir, authority) =
-        (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
+        (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
     let ([certificate, key], [renewed, _]) =
         (issue(&authority, &dir.path().join("a")), issue(&authority, &dir.path().join("b")));
     let server = Server::start(
         &dir.path().join("data"),
         &["--tls-cert", &certificate, "--tls-key", &key, "--token", "secret"],
     );
-    let ca_file = shown(&authority.file());
-    for (environment, is_known) in [
+    let ca_file = path_string(&authority.file());
+    for (environment, is_trusted) in [
         (&[("KVSTORE_TLS_CERT", &*certificate), ("KVSTORE_CA_FILE", &*ca_file)][..], true),
         (&[("KVSTORE_TLS_CERT", &*renewed)], false),
         (&[], false),
     ] {
-        let beside = |verb| {
-            let mut command = kvstore(&[verb, "--token", "secret"]);
+        let run_client = |subcommand| {
+            let mut command = kvstore(&[subcommand, "--token", "secret"]);
             command
                 .env("KVSTORE_LISTEN", server.url.replace("https://", ""))
                 .envs(environment.iter().copied());
             run(command, b"")
         };
-        expect_exit(&beside("health"), 0);
+        expect_exit(&run_client("health"), 0);
         assert_eq!(
-            beside("list").status.success(),
-            is_known,
+            run_client("list").status.success(),
+            is_trusted,
             "a token goes to a known server alone: {environment:?}"
         );
     }
@@ -113,34 +120,38 @@ fn the_health_check_of_a_container_passes_however_tls_was_set_up() {
 
 /// One that lives for a day was warned of from its first minute on.
 #[test]
-fn a_short_lived_certificate_is_warned_of_in_the_last_fifth_of_its_life() {
+fn short_lived_certificate_warns_in_last_fifth_of_its_lifetime() {
     let dir = TempDir::new().expect("a folder");
     let now = UNIX_EPOCH
         + Duration::from_secs(SystemClock::default().wall().whole_seconds().unsigned_abs());
-    for (hours_gone, hours_left, is_warned) in
+    for (hours_elapsed, hours_left, expects_warning) in
         [(16, 8, false), (20, 4, true), (9_000, 15 * 24, false), (9_000, 13 * 24, true)]
     {
         let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
-        parameters.not_before = (now - Duration::from_secs(hours_gone * 3_600)).into();
+        parameters.not_before = (now - Duration::from_secs(hours_elapsed * 3_600)).into();
         parameters.not_after = (now + Duration::from_secs(hours_left * 3_600)).into();
         let (key, file) =
-            (KeyPair::generate().expect("a key"), shown(&dir.path().join("both.pem")));
+            (KeyPair::generate().expect("a key"), path_string(&dir.path().join("both.pem")));
         fs::write(
             &file,
             parameters.self_signed(&key).expect("a certificate").pem() + &key.serialize_pem(),
         )
         .expect("a file");
-        let said = doctor(dir.path(), &[file.clone(), file]);
-        assert_eq!(said.starts_with("WARNING"), is_warned, "{hours_left} hours left: {said}");
+        let output = doctor(dir.path(), &[file.clone(), file]);
+        assert_eq!(
+            output.starts_with("WARNING"),
+            expects_warning,
+            "{hours_left} hours left: {output}"
+        );
     }
 }
 
 #[test]
-fn a_mark_is_passed_over_and_other_faults_of_the_files_are_named() {
+fn byte_order_mark_is_ignored_and_invalid_pem_files_are_explained() {
     let (dir, authority) =
-        (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
+        (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
     let [certificate, key] = issue(&authority, &dir.path().join("a"));
-    let [own, of_authority, secret] = [&certificate, &shown(&authority.file()), &key]
+    let [leaf, ca_certificate, secret] = [&certificate, &path_string(&authority.file()), &key]
         .map(|file| fs::read_to_string(file).expect("PEM"));
     let openssl = |arguments: &[&str]| {
         let mut command = Command::new("openssl");
@@ -149,20 +160,20 @@ fn a_mark_is_passed_over_and_other_faults_of_the_files_are_named() {
     };
     for (chain, secret, part) in [
         (
-            format!("\u{feff}{own}\u{feff}{of_authority}"),
+            format!("\u{feff}{leaf}\u{feff}{ca_certificate}"),
             format!("\u{feff}{secret}"),
             "fits its key",
         ),
-        (format!("{of_authority}{own}"), secret, "wrong order"),
+        (format!("{ca_certificate}{leaf}"), secret, "wrong order"),
         (
-            own.clone(),
+            leaf.clone(),
             openssl(&["ec", "-aes256", "-passout", "pass:secret", "-in", &key]),
             "has a passphrase",
         ),
-        (own, openssl(&["ecparam", "-genkey", "-name", "secp521r1"]), "P-256, P-384"),
+        (leaf, openssl(&["ecparam", "-genkey", "-name", "secp521r1"]), "P-256, P-384"),
     ] {
         fs::write(&certificate, chain).and_then(|()| fs::write(&key, secret)).expect("files");
-        let said = doctor(dir.path(), &[certificate.clone(), key.clone()]);
-        assert!(said.contains(part), "{part:?} is missing in {said}");
+        let output = doctor(dir.path(), &[certificate.clone(), key.clone()]);
+        assert!(output.contains(part), "{part:?} is missing in {output}");
     }
 }

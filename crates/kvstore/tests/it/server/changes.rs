@@ -14,13 +14,13 @@ use tempfile::TempDir;
 use crate::support::running::{DEADLINE, Server, expect_exit, kvstore};
 
 /// The JSON of an answer.
-fn answer(text: &str) -> serde_json::Value {
+fn json_body(text: &str) -> serde_json::Value {
     let (_, body) = text.split_once("\r\n\r\n").expect("a head and a body");
     serde_json::from_str(body).expect("JSON")
 }
 
 pub(crate) fn changes(server: &Server, query: &str) -> serde_json::Value {
-    answer(&server.http_get(&format!("/kv-store/v1/changes/?{query}")))
+    json_body(&server.http_get(&format!("/kv-store/v1/changes/?{query}")))
 }
 
 pub(crate) fn cursor(page: &serde_json::Value) -> String {
@@ -28,30 +28,30 @@ pub(crate) fn cursor(page: &serde_json::Value) -> String {
 }
 
 #[test]
-fn changes_are_read_a_page_at_a_time_and_waited_for() {
+fn change_feed_supports_pagination_and_long_polling() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let begin = cursor(&changes(&server, ""));
+    let start_cursor = cursor(&changes(&server, ""));
     expect_exit(&server.client(&["put", "user:1", "Ada"], b""), 0);
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
     expect_exit(&server.client(&["delete", "user:1"], b""), 0);
-    let page = changes(&server, &format!("cursor={begin}&prefix=user:"));
+    let page = changes(&server, &format!("cursor={start_cursor}&prefix=user:"));
     let [put, delete] = &page["changes"].as_array().expect("a list")[..] else { panic!("{page}") };
     assert_eq!(
         (&put["type"], &put["key"], &put["value"], &put["version"]),
         (&"put".into(), &"user:1".into(), &"Ada".into(), &1.into())
     );
     assert_eq!(delete, &serde_json::json!({ "type": "delete", "key": "user:1", "revision": 3 }));
-    let place = cursor(&page);
-    let waits = std::thread::scope(|scope| {
-        let waits =
-            scope.spawn(|| changes(&server, &format!("cursor={place}&wait=50&keys_only=true")));
+    let position = cursor(&page);
+    let long_poll = std::thread::scope(|scope| {
+        let long_poll =
+            scope.spawn(|| changes(&server, &format!("cursor={position}&wait=50&keys_only=true")));
         expect_exit(&server.client(&["put", "later", "y"], b""), 0);
-        waits.join().expect("no panic")
+        long_poll.join().expect("no panic")
     });
     assert!(
-        waits["changes"][0]["key"] == "later" && waits["changes"][0].get("value").is_none(),
-        "{waits}"
+        long_poll["changes"][0]["key"] == "later" && long_poll["changes"][0].get("value").is_none(),
+        "{long_poll}"
     );
     for (query, status, detail) in [
         ("cursor=nonsense", " 400 ", "send `next_cursor` as it came"),
@@ -61,11 +61,11 @@ fn changes_are_read_a_page_at_a_time_and_waited_for() {
         ("limit=0", " 400 ", "limit"),
         ("since=now", " 400 ", "cursor, initial, prefix, limit, wait, keys_only"),
     ] {
-        let refused = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
+        let rejected = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
         assert!(
-            refused.lines().next().is_some_and(|line| line.contains(status))
-                && refused.contains(detail),
-            "{query}: {refused}"
+            rejected.lines().next().is_some_and(|line| line.contains(status))
+                && rejected.contains(detail),
+            "{query}: {rejected}"
         );
     }
     server.stop();
@@ -75,15 +75,15 @@ fn changes_are_read_a_page_at_a_time_and_waited_for() {
 fn head_does_not_wait_for_changes() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let place = cursor(&changes(&server, ""));
-    let begun = Instant::now();
+    let position = cursor(&changes(&server, ""));
+    let started = Instant::now();
     let mut stream = server.connect();
-    write!(stream, "HEAD /kv-store/v1/changes/?cursor={place}&wait=50 HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+    write!(stream, "HEAD /kv-store/v1/changes/?cursor={position}&wait=50 HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("\r\n\r\n"), "{answer}");
-    assert!(begun.elapsed() < Duration::from_secs(40), "it waited as GET does");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("an answer");
+    assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\n"), "{response}");
+    assert!(started.elapsed() < Duration::from_secs(40), "it waited as GET does");
     server.stop();
 }
 
@@ -103,16 +103,20 @@ pub(crate) fn next_event(stream: &mut impl BufRead) -> (String, serde_json::Valu
 }
 
 /// Asks for events, and reads the head of the answer.
-fn listen(server: &Server, resumed: &str) -> BufReader<TcpStream> {
-    listen_to(server, "", resumed)
+fn open_event_stream(server: &Server, extra_headers: &str) -> BufReader<TcpStream> {
+    open_event_stream_with_query(server, "", extra_headers)
 }
 
-pub(crate) fn listen_to(server: &Server, query: &str, resumed: &str) -> BufReader<TcpStream> {
+pub(crate) fn open_event_stream_with_query(
+    server: &Server,
+    query: &str,
+    extra_headers: &str,
+) -> BufReader<TcpStream> {
     let mut stream = server.connect();
-    let head = format!(
+    let headers = format!(
         "GET /kv-store/v1/changes/{query} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n"
     );
-    write!(stream, "{head}{resumed}\r\n").expect("sent");
+    write!(stream, "{headers}{extra_headers}\r\n").expect("sent");
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     while line != "\r\n" {
@@ -124,7 +128,7 @@ pub(crate) fn listen_to(server: &Server, query: &str, resumed: &str) -> BufReade
 }
 
 #[test]
-fn proxies_that_compress_are_asked_not_to_hold_events_back() {
+fn event_stream_sets_no_transform_for_compressing_proxies() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let mut stream = server.connect();
@@ -133,20 +137,23 @@ fn proxies_that_compress_are_asked_not_to_hold_events_back() {
         "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
     )
     .expect("sent");
-    let head: Vec<_> = BufReader::new(stream)
+    let headers: Vec<_> = BufReader::new(stream)
         .lines()
         .map_while(Result::ok)
         .take_while(|line| !line.is_empty())
         .collect();
-    assert!(head.iter().any(|line| line == "cache-control: no-store, no-transform"), "{head:?}");
+    assert!(
+        headers.iter().any(|line| line == "cache-control: no-store, no-transform"),
+        "{headers:?}"
+    );
     server.stop();
 }
 
 #[test]
-fn events_are_sent_as_they_happen_resume_at_their_id_and_end_with_the_server() {
+fn events_stream_live_resume_by_id_and_end_at_shutdown() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
-    let mut stream = listen(&server, "");
+    let mut stream = open_event_stream(&server, "");
     // A JSON document may have line ends, and an event's data may not.
     let document = "{\"name\":\n\r\n  \"Ada\\n\"}";
     expect_exit(
@@ -158,48 +165,52 @@ fn events_are_sent_as_they_happen_resume_at_their_id_and_end_with_the_server() {
     expect_exit(&server.client(&["delete", "doc"], b""), 0);
     let (_, second) = next_event(&mut stream);
     assert_eq!(second["changes"][0]["type"], "delete");
-    let (_, again) = next_event(&mut listen(&server, &format!("Last-Event-ID: {id}\r\n")));
-    assert_eq!(again["changes"], second["changes"]);
-    let begun = Instant::now();
+    let (_, replayed) =
+        next_event(&mut open_event_stream(&server, &format!("Last-Event-ID: {id}\r\n")));
+    assert_eq!(replayed["changes"], second["changes"]);
+    let started = Instant::now();
     server.stop();
-    assert!(begun.elapsed() < DEADLINE, "a listener kept the server from stopping");
+    assert!(started.elapsed() < DEADLINE, "a listener kept the server from stopping");
     let mut rest = String::new();
     stream.read_to_string(&mut rest).expect("the stream ends in order");
 }
 
 /// Their events took the memory that bodies need, and a stop waited for them until its time was over.
 #[test]
-fn listeners_that_do_not_read_keep_nobody_from_writing_nor_the_server_from_stopping() {
+fn stalled_watchers_block_neither_writes_nor_shutdown() {
     let dir = TempDir::new().expect("a directory");
     let server =
         Server::start(&dir.path().join("data"), &["--memory-mb", "64", "--drain-ms", "600000"]);
-    let unread: Vec<_> = (0..100).map(|_| listen(&server, "")).collect();
+    let stalled: Vec<_> = (0..100).map(|_| open_event_stream(&server, "")).collect();
     // More than the system takes for all of them.
     let value = vec![b'x'; 1 << 20];
     for number in 0..60 {
         let mut writer = server.connect();
-        let head = format!(
+        let headers = format!(
             "PUT /kv-store/v1/kv/{number}/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
             value.len()
         );
-        writer.write_all(&[head.as_bytes(), &value].concat()).expect("sent");
+        writer.write_all(&[headers.as_bytes(), &value].concat()).expect("sent");
         let mut status = [0; 12];
         writer.read_exact(&mut status).expect("a status");
         assert_eq!(&status, b"HTTP/1.1 201", "PUT {number}");
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     server.stop();
-    assert!(begun.elapsed() < DEADLINE, "listeners that do not read kept the server from stopping");
-    drop(unread);
+    assert!(
+        started.elapsed() < DEADLINE,
+        "listeners that do not read kept the server from stopping"
+    );
+    drop(stalled);
 }
 
 /// The allocator kept what each reader thread had read, beyond the budget.
 #[test]
-fn large_changes_that_were_read_take_no_memory_once_they_are_sent() {
+fn memory_for_large_changes_is_released_after_sending() {
     const VALUE_BYTES: u64 = 5_000_000;
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64"]);
-    let begin = cursor(&changes(&server, ""));
+    let start_cursor = cursor(&changes(&server, ""));
     for number in 0..4 {
         expect_exit(
             &server.client(&["put", &format!("large:{number}")], &vec![b'x'; VALUE_BYTES as usize]),
@@ -210,7 +221,8 @@ fn large_changes_that_were_read_take_no_memory_once_they_are_sent() {
         for _ in 0..8 {
             scope.spawn(|| {
                 let mut events =
-                    listen(&server, &format!("Last-Event-ID: {begin}\r\n")).take(4 * VALUE_BYTES);
+                    open_event_stream(&server, &format!("Last-Event-ID: {start_cursor}\r\n"))
+                        .take(4 * VALUE_BYTES);
                 assert_eq!(
                     std::io::copy(&mut events, &mut std::io::sink()).expect("readable"),
                     4 * VALUE_BYTES
@@ -224,42 +236,42 @@ fn large_changes_that_were_read_take_no_memory_once_they_are_sent() {
 }
 
 #[test]
-fn who_does_not_wait_reads_changes_also_while_as_many_wait_as_may() {
+fn non_blocking_reads_succeed_at_the_watcher_limit() {
     let dir = TempDir::new().expect("a directory");
     // Half of the connections are for listeners.
     let server = Server::start(&dir.path().join("data"), &["--max-connections", "4"]);
-    let _waiting = [listen(&server, ""), listen(&server, "")];
-    let place = cursor(&changes(&server, ""));
+    let _waiting = [open_event_stream(&server, ""), open_event_stream(&server, "")];
+    let position = cursor(&changes(&server, ""));
     expect_exit(&server.client(&["put", "a", "x"], b""), 0);
-    assert_eq!(changes(&server, &format!("cursor={place}"))["changes"][0]["key"], "a");
-    let refused = server.http_get(&format!("/kv-store/v1/changes/?cursor={place}&wait=1"));
+    assert_eq!(changes(&server, &format!("cursor={position}"))["changes"][0]["key"], "a");
+    let rejected = server.http_get(&format!("/kv-store/v1/changes/?cursor={position}&wait=1"));
     assert!(
-        refused.starts_with("HTTP/1.1 503 ")
-            && refused.contains(r#""reason":"too_many_listeners""#),
-        "{refused}"
+        rejected.starts_with("HTTP/1.1 503 ")
+            && rejected.contains(r#""reason":"too_many_listeners""#),
+        "{rejected}"
     );
     server.stop();
 }
 
 #[test]
-fn watch_misses_nothing_while_the_server_is_away() {
+fn watch_misses_no_changes_across_a_server_restart() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let mut server = Server::start(&data, &[]);
     let address = server.url.trim_start_matches("http://").to_owned();
     let mut watch = kvstore(&["watch", "k", "--url", &server.url]);
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
-    let (lines, said) = mpsc::channel();
+    let (lines, printed) = mpsc::channel();
     let out = BufReader::new(watch.stdout.take().expect("a pipe"));
     std::thread::spawn(move || {
         out.lines().map_while(Result::ok).try_for_each(|line| lines.send(line))
     });
     // It has begun once it says something.
-    let began = || {
+    let has_started = || {
         expect_exit(&server.client(&["put", "k0", "begun"], b""), 0);
-        Ok(said.recv_timeout(Duration::from_millis(200)).is_ok())
+        Ok(printed.recv_timeout(Duration::from_millis(200)).is_ok())
     };
-    wait_until("the watch begins", DEADLINE, began).expect("in time");
+    wait_until("the watch begins", DEADLINE, has_started).expect("in time");
     server.signal(rustix::process::Signal::KILL);
     server.wait();
     let server = Server::start_command({
@@ -270,18 +282,18 @@ fn watch_misses_nothing_while_the_server_is_away() {
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
     expect_exit(&server.client(&["put", "k1", "after\tit"], b""), 0);
     expect_exit(&server.client(&["delete", "k1"], b""), 0);
-    let heard: Vec<_> = std::iter::from_fn(|| said.recv_timeout(DEADLINE).ok())
+    let events: Vec<_> = std::iter::from_fn(|| printed.recv_timeout(DEADLINE).ok())
         .filter(|line| !line.contains("k0"))
         .take(2)
         .collect();
-    assert_eq!(heard, ["put\tk1\tafter\\tit", "delete\tk1"]);
+    assert_eq!(events, ["put\tk1\tafter\\tit", "delete\tk1"]);
     watch.kill().expect("it runs");
     watch.wait().expect("it ends");
     server.stop();
 }
 
 #[test]
-fn watch_ends_when_nobody_reads_it_any_more() {
+fn watch_exits_when_its_stdout_is_closed() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let mut watch = kvstore(&["watch", "--url", &server.url])

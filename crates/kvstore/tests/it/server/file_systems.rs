@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::support::running::{Server, expect_exit, run, text};
 
 /// A command of the binary, in which these calls fail with this error.
-fn failing(calls: &str, error: &str, arguments: &[&str]) -> Command {
+fn with_failing_syscalls(calls: &str, error: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("strace");
     // The tracer is a grandchild: the process that is started is the binary.
     command.args([
@@ -32,7 +32,7 @@ fn failing(calls: &str, error: &str, arguments: &[&str]) -> Command {
 
 /// `kvstore backup` said "see the server's log", where a file can have one name only (exFAT).
 #[test]
-fn without_hard_links_a_backup_names_the_export() {
+fn backup_without_hard_links_suggests_export() {
     let dir = TempDir::new().expect("a directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     std::fs::create_dir(path("backups")).expect("a directory");
@@ -45,28 +45,33 @@ fn without_hard_links_a_backup_names_the_export() {
         "--backup-dir",
         &path("backups"),
     ];
-    let mut server = Server::start_command(failing("link,linkat", "EPERM", &arguments));
-    let said = server.wait_for("a scheduled backup failed");
-    assert!(said.contains("no hard links") && said.contains("kvstore export"), "{said}");
-    let refused = server.client(&["backup", &path("copy")], b"");
-    expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("kvstore export"), "{}", text(&refused.stderr));
+    let mut server =
+        Server::start_command(with_failing_syscalls("link,linkat", "EPERM", &arguments));
+    let message = server.wait_for("a scheduled backup failed");
+    assert!(message.contains("no hard links") && message.contains("kvstore export"), "{message}");
+    let rejected = server.client(&["backup", &path("copy")], b"");
+    expect_exit(&rejected, 2);
+    assert!(text(&rejected.stderr).contains("kvstore export"), "{}", text(&rejected.stderr));
     server.signal(Signal::TERM);
     server.wait();
 }
 
 /// Users looked for another process, and there was none.
 #[test]
-fn a_file_system_without_locks_is_not_a_directory_in_use() {
+fn missing_lock_support_is_not_reported_as_directory_in_use() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data").to_str().expect("UTF-8").to_owned();
-    for (error, told) in [("ENOLCK", "No locks available"), ("ENOSYS", "not implemented")] {
+    for (error, expected) in [("ENOLCK", "No locks available"), ("ENOSYS", "not implemented")] {
         let output = run(
-            failing("flock", error, &["serve", "--listen", "127.0.0.1:0", "--data-dir", &data]),
+            with_failing_syscalls(
+                "flock",
+                error,
+                &["serve", "--listen", "127.0.0.1:0", "--data-dir", &data],
+            ),
             b"",
         );
         expect_exit(&output, 3);
-        let said = text(&output.stderr);
-        assert!(said.contains(told) && !said.contains("in use"), "{said}");
+        let message = text(&output.stderr);
+        assert!(message.contains(expected) && !message.contains("in use"), "{message}");
     }
 }

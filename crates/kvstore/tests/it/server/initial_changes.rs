@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    server::changes::{changes, cursor, listen_to, next_event},
+    server::changes::{changes, cursor, next_event, open_event_stream_with_query},
     support::running::{Server, expect_exit, kvstore},
 };
 
@@ -29,21 +29,21 @@ fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
 }
 
 /// What a live list does with a page.
-fn follow(known: &mut BTreeMap<String, Value>, page: &Value) {
+fn apply_page(replica: &mut BTreeMap<String, Value>, page: &Value) {
     if page["reset"] == true {
-        known.clear();
+        replica.clear();
     }
     for change in page["changes"].as_array().expect("a list") {
         let key = change["key"].as_str().expect("a key").to_owned();
         if change["type"] == "put" {
-            known.insert(key, change["value"].clone())
+            replica.insert(key, change["value"].clone())
         } else {
-            known.remove(&key)
+            replica.remove(&key)
         };
     }
 }
 
-fn stored(server: &Server, prefix: &str) -> BTreeMap<String, Value> {
+fn stored_entries(server: &Server, prefix: &str) -> BTreeMap<String, Value> {
     let lines = expect_exit(&server.client(&["list", prefix, "-o", "json"], b""), 0);
     let mut entries = BTreeMap::new();
     for line in lines.lines() {
@@ -56,7 +56,7 @@ fn stored(server: &Server, prefix: &str) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn a_small_store_comes_in_one_answer_and_changes_follow() {
+fn small_store_arrives_in_one_response_followed_by_changes() {
     let (server, _dir) = server();
     let empty = changes(&server, "initial=true");
     assert_eq!((&empty["changes"], &empty["current"]), (&json!([]), &json!(true)), "{empty}");
@@ -87,10 +87,10 @@ fn a_small_store_comes_in_one_answer_and_changes_follow() {
 }
 
 #[test]
-fn a_reader_that_goes_away_at_each_third_event_gets_on_while_others_write() {
+fn reader_that_keeps_reconnecting_catches_up_during_writes() {
     let (server, _dir) = server();
     fill(&server, "k", 0..1_000);
-    let (over, mut known) = (AtomicBool::new(false), BTreeMap::new());
+    let (is_caught_up, mut replica) = (AtomicBool::new(false), BTreeMap::new());
     let id = std::thread::scope(|scope| {
         scope.spawn(|| {
             for round in 0.. {
@@ -101,65 +101,66 @@ fn a_reader_that_goes_away_at_each_third_event_gets_on_while_others_write() {
                     &server.client(&["delete", &format!("k{:04}", (round * 71) % 1_000)], b""),
                     0,
                 );
-                if over.load(Ordering::SeqCst) {
+                if is_caught_up.load(Ordering::SeqCst) {
                     break;
                 }
             }
         });
         let (mut id, mut pages) = (String::new(), 0);
         loop {
-            let resumed =
+            let resume_header =
                 if id.is_empty() { String::new() } else { format!("Last-Event-ID: {id}\r\n") };
-            let mut stream = listen_to(&server, "?initial=true&limit=10", &resumed);
+            let mut stream =
+                open_event_stream_with_query(&server, "?initial=true&limit=10", &resume_header);
             for _ in 0..3 {
                 let (next, page) = next_event(&mut stream);
-                follow(&mut known, &page);
+                apply_page(&mut replica, &page);
                 (id, pages) = (next, pages + 1);
                 assert!(page.get("reset").is_none(), "{page}");
                 if page["current"] == true {
-                    over.store(true, Ordering::SeqCst);
+                    is_caught_up.store(true, Ordering::SeqCst);
                     break;
                 }
             }
-            if over.load(Ordering::SeqCst) {
+            if is_caught_up.load(Ordering::SeqCst) {
                 break id;
             }
-            assert!(pages < 1_000, "it does not get on: {} keys are known", known.len());
+            assert!(pages < 1_000, "it does not get on: {} keys are known", replica.len());
         }
     });
     // What was written since.
     let mut page = changes(&server, &format!("initial=true&cursor={id}"));
-    follow(&mut known, &page);
+    apply_page(&mut replica, &page);
     while page["current"] != true {
         page = changes(&server, &format!("initial=true&cursor={}", cursor(&page)));
-        follow(&mut known, &page);
+        apply_page(&mut replica, &page);
     }
-    assert_eq!(known, stored(&server, ""));
+    assert_eq!(replica, stored_entries(&server, ""));
     server.stop();
 }
 
 #[test]
-fn where_changes_are_not_kept_the_entries_come_anew() {
+fn unavailable_cursor_resets_and_resends_all_entries() {
     let (server, _dir) = server();
     fill(&server, "k", 0..30);
-    let mut known = BTreeMap::from([("gone".to_owned(), json!("x"))]);
+    let mut replica = BTreeMap::from([("gone".to_owned(), json!("x"))]);
     let first = changes(&server, "initial=true&limit=10&cursor=0-1-0-0-1-40");
     assert_eq!((&first["reset"], first.get("current")), (&json!(true), None), "{first}");
-    follow(&mut known, &first);
+    apply_page(&mut replica, &first);
     let mut page = first;
     while page["current"] != true {
         page = changes(&server, &format!("initial=true&limit=10&cursor={}", cursor(&page)));
         assert_eq!(page.get("reset"), None, "{page}");
-        follow(&mut known, &page);
+        apply_page(&mut replica, &page);
     }
-    assert_eq!(known, stored(&server, ""));
-    let refused = server.http_get("/kv-store/v1/changes/?cursor=0-1-0-0-1-40");
-    assert!(refused.starts_with("HTTP/1.1 410 "), "without `initial` as before: {refused}");
+    assert_eq!(replica, stored_entries(&server, ""));
+    let rejected = server.http_get("/kv-store/v1/changes/?cursor=0-1-0-0-1-40");
+    assert!(rejected.starts_with("HTTP/1.1 410 "), "without `initial` as before: {rejected}");
     server.stop();
 }
 
 #[test]
-fn watch_begins_with_what_is_there() {
+fn watch_with_initial_prints_existing_entries_first() {
     let (server, _dir) = server();
     fill(&server, "k", 0..2);
     let mut watch = kvstore(&["watch", "k", "--initial", "--url", &server.url])

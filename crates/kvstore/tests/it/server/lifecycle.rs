@@ -19,7 +19,7 @@ fn serve_fails(data_dir: &Path, code: i32) -> String {
 }
 
 #[test]
-fn data_outlives_an_orderly_stop() {
+fn data_survives_a_graceful_shutdown() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
@@ -31,7 +31,7 @@ fn data_outlives_an_orderly_stop() {
 }
 
 #[test]
-fn what_was_acknowledged_outlives_kill_9() {
+fn acknowledged_writes_survive_kill_9() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     for round in 0..3 {
@@ -49,7 +49,7 @@ fn what_was_acknowledged_outlives_kill_9() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_and_its_owner_goes_on() {
+fn directory_in_use_is_rejected_and_its_owner_keeps_running() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
@@ -59,7 +59,7 @@ fn a_directory_in_use_is_refused_and_its_owner_goes_on() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_refused() {
+fn unusable_data_directory_is_rejected() {
     let dir = TempDir::new().expect("a directory");
     let foreign = dir.path().join("foreign");
     std::fs::create_dir(&foreign).expect("a directory");
@@ -79,7 +79,7 @@ fn a_directory_that_cannot_be_used_is_refused() {
 }
 
 #[test]
-fn a_read_only_directory_is_refused_and_left_as_it_was() {
+fn read_only_directory_is_rejected_and_not_modified() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
@@ -111,10 +111,10 @@ fn a_read_only_directory_is_refused_and_left_as_it_was() {
     };
     set_mode("u+w");
     expect_exit(&output, 3);
-    let said = text(&output.stderr);
+    let message = text(&output.stderr);
     assert!(
-        said.contains("belongs to") && said.contains(" -R ") && !said.contains("aside"),
-        "{said}"
+        message.contains("belongs to") && message.contains(" -R ") && !message.contains("aside"),
+        "{message}"
     );
     let server = Server::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
@@ -128,7 +128,7 @@ fn shell(line: &str) -> std::process::Command {
 }
 
 #[test]
-fn a_port_in_use_has_an_exit_code_of_its_own() {
+fn port_in_use_has_a_dedicated_exit_code() {
     let dir = TempDir::new().expect("a directory");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -141,7 +141,7 @@ fn a_port_in_use_has_an_exit_code_of_its_own() {
 }
 
 #[test]
-fn damaged_data_has_an_exit_code_of_its_own() {
+fn corrupt_data_has_a_dedicated_exit_code() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
@@ -168,7 +168,7 @@ fn name_of(path: &Path) -> String {
 }
 
 /// Sends the head of a PUT and half of its body, and waits until the server counts the request.
-fn half_a_put(server: &Server) -> std::net::TcpStream {
+fn start_partial_put(server: &Server) -> std::net::TcpStream {
     let mut stream = server.connect();
     stream
         .write_all(b"PUT /kv-store/v1/kv/slow/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\nContent-Length: 10\r\n\r\nfirst")
@@ -185,65 +185,65 @@ fn half_a_put(server: &Server) -> std::net::TcpStream {
 }
 
 #[test]
-fn a_request_under_way_is_finished_before_the_end() {
+fn shutdown_completes_in_flight_requests() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let mut server = Server::start(&data, &[]);
-    let mut stream = half_a_put(&server);
+    let mut stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     server.wait_for("shutting down");
     stream.write_all(b"again").expect("the rest is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 201 "), "{answer}");
-    assert_eq!(server.wait().code(), Some(0), "{}", server.said());
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("an answer");
+    assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
+    assert_eq!(server.wait().code(), Some(0), "{}", server.log());
     let server = Server::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "slow"], b""), 0), "firstagain");
     server.stop();
 }
 
 #[test]
-fn a_request_that_does_not_end_does_not_hold_the_shutdown_for_ever() {
+fn stalled_request_does_not_block_shutdown_indefinitely() {
     let dir = TempDir::new().expect("a directory");
     let mut server = Server::start(&dir.path().join("data"), &["--drain-ms", "200"]);
-    let _stream = half_a_put(&server);
+    let _stream = start_partial_put(&server);
     server.signal(Signal::TERM);
-    assert_eq!(server.wait().code(), Some(0), "{}", server.said());
+    assert_eq!(server.wait().code(), Some(0), "{}", server.log());
 }
 
 #[test]
-fn a_second_signal_ends_it_at_once() {
+fn second_signal_exits_immediately() {
     let dir = TempDir::new().expect("a directory");
     let mut server = Server::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
-    let _stream = half_a_put(&server);
+    let _stream = start_partial_put(&server);
     server.signal(Signal::INT);
     server.wait_for("shutting down");
     signal_again(&server, Signal::INT);
-    assert_eq!(server.wait().code(), Some(130), "{}", server.said());
+    assert_eq!(server.wait().code(), Some(130), "{}", server.log());
 }
 
 /// Until it counts as a second one.
 fn signal_again(server: &Server, signal: Signal) {
     eventually("a second signal is taken for one", || {
         server.signal(signal);
-        server.said().contains("second signal (")
+        server.log().contains("second signal (")
     });
 }
 
 /// `timeout` signals the server, and then its process group: uploads were cut.
 #[test]
-fn two_signals_at_once_count_as_one() {
+fn two_simultaneous_signals_count_as_one() {
     let dir = TempDir::new().expect("a directory");
     let mut server = Server::start(&dir.path().join("data"), &[]);
-    let mut stream = half_a_put(&server);
+    let mut stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     server.signal(Signal::INT);
     server.wait_for("shutting down");
     stream.write_all(b"again").expect("the rest is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 201 "), "{answer}");
-    assert_eq!(server.wait().code(), Some(0), "{}", server.said());
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("an answer");
+    assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
+    assert_eq!(server.wait().code(), Some(0), "{}", server.log());
 }
 
 /// Static destructors ran while threads still closed RocksDB, and some processes ended by SIGABRT. Here they always do.
@@ -265,15 +265,15 @@ fn two_signals_in_quick_succession_do_not_abort() {
     Server::start_with(&data, &[], &environment).stop();
 
     let mut server = Server::start_with(&data, &["--drain-ms", "600000"], &environment);
-    let _stream = half_a_put(&server);
+    let _stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     server.wait_for("shutting down");
     signal_again(&server, Signal::TERM);
-    assert_eq!(server.wait().code(), Some(130), "{}", server.said());
+    assert_eq!(server.wait().code(), Some(130), "{}", server.log());
 }
 
 #[test]
-fn a_write_that_fails_ends_the_process_and_what_was_acknowledged_stays() {
+fn failed_log_write_exits_and_keeps_acknowledged_writes() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     // No file may grow past 2 MiB: the log's next write fails in the middle, as it would on a broken disk.
@@ -294,8 +294,8 @@ fn a_write_that_fails_ends_the_process_and_what_was_acknowledged_stays() {
         assert!(acknowledged < 100, "no write failed");
     };
     assert!(failed.contains("may have taken effect"), "a failed write was reported as {failed}");
-    assert_eq!(server.wait().code(), Some(5), "{}", server.said());
-    assert!(server.said().contains("the store failed"), "{}", server.said());
+    assert_eq!(server.wait().code(), Some(5), "{}", server.log());
+    assert!(server.log().contains("the store failed"), "{}", server.log());
 
     let server = Server::start(&data, &[]);
     let listed = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
@@ -309,11 +309,11 @@ fn a_write_that_fails_ends_the_process_and_what_was_acknowledged_stays() {
 
 /// Puts were refused for want of room, and the log had no word of it.
 #[test]
-fn a_full_disk_leaves_a_line_in_the_log() {
+fn full_disk_is_logged() {
     let dir = TempDir::new().expect("a directory");
     // More room than any disk has.
     let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
-    let said = server.wait_for("the store refuses writes");
-    assert!(said.contains("disk_full") && said.contains("make room"), "{said}");
+    let message = server.wait_for("the store refuses writes");
+    assert!(message.contains("disk_full") && message.contains("make room"), "{message}");
     server.stop();
 }

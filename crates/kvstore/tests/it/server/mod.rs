@@ -2,11 +2,11 @@
 
 mod certificates;
 mod changes;
+mod file_permissions;
 mod file_systems;
 mod initial_changes;
 mod lifecycle;
 mod overload;
-mod private;
 mod settings;
 mod telemetry;
 mod tls;

@@ -42,26 +42,26 @@ fn body() -> Vec<u8> {
 /// The status of the answer, or `None` where the connection was closed without one.
 fn send(server: &Server, body: &[u8]) -> Option<u16> {
     let mut stream = server.connect();
-    let head = format!(
+    let headers = format!(
         "POST /kv-store/v1/kv/batch/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nPrefer: return=minimal\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     let mut reader = stream.try_clone().expect("a second handle");
-    stream.write_all(head.as_bytes()).ok()?;
+    stream.write_all(headers.as_bytes()).ok()?;
     thread::scope(|scope| {
         // The server may answer and close before it has read the body: then writing fails, and the answer counts.
         scope.spawn(move || stream.write_all(body));
-        let mut answer = [0; 12];
-        let read = reader.read_exact(&mut answer);
+        let mut response = [0; 12];
+        let read = reader.read_exact(&mut response);
         // Lets the writer go where the server does not read on.
         let _ = reader.shutdown(std::net::Shutdown::Both);
         read.ok()?;
-        std::str::from_utf8(answer.get(9..12)?).ok()?.parse().ok()
+        std::str::from_utf8(response.get(9..12)?).ok()?.parse().ok()
     })
 }
 
 #[test]
-fn too_many_large_bodies_are_refused_and_the_server_stays_within_its_memory() {
+fn excess_large_bodies_are_rejected_within_the_memory_budget() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
     let body = Arc::new(body());
@@ -74,8 +74,8 @@ fn too_many_large_bodies_are_refused_and_the_server_stays_within_its_memory() {
         let prober = scope.spawn(|| {
             let mut probes = 0;
             while !done.load(Ordering::Acquire) {
-                let answer = server.http_get("/kv-store/v1/health/");
-                assert!(answer.starts_with("HTTP/1.1 200 "), "health said {answer}");
+                let response = server.http_get("/kv-store/v1/health/");
+                assert!(response.starts_with("HTTP/1.1 200 "), "health said {response}");
                 probes += 1;
             }
             probes
@@ -88,13 +88,13 @@ fn too_many_large_bodies_are_refused_and_the_server_stays_within_its_memory() {
     });
 
     let count = |status: Option<u16>| statuses.get(&status).copied().unwrap_or(0);
-    let (stored, refused) = (count(Some(200)), count(Some(503)));
+    let (stored, rejected) = (count(Some(200)), count(Some(503)));
     assert_eq!(
-        stored + refused + count(None),
+        stored + rejected + count(None),
         CONNECTIONS,
         "answers other than 200 and 503: {statuses:?}"
     );
-    assert!(refused > 0, "nothing was refused: {statuses:?}");
+    assert!(rejected > 0, "nothing was refused: {statuses:?}");
     assert!(
         count(None) <= CONNECTIONS / 10,
         "too many were closed without an answer: {statuses:?}"
@@ -114,7 +114,7 @@ fn too_many_large_bodies_are_refused_and_the_server_stays_within_its_memory() {
 
 /// They took twice the budget: large blocks that another thread had freed stayed with the thread that had allocated them.
 #[test]
-fn large_batches_one_after_the_other_stay_within_the_memory() {
+fn sequential_large_batches_stay_within_the_memory_budget() {
     const BATCHES: usize = 12;
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
@@ -132,7 +132,7 @@ fn large_batches_one_after_the_other_stay_within_the_memory() {
 
 /// It took 1.6 times its budget: freed memory was held back, and write buffers outgrew their share where flushes fell behind.
 #[test]
-fn a_bulk_load_stays_within_the_memory_of_a_small_budget() {
+fn bulk_load_stays_within_a_small_memory_budget() {
     const MEMORY_MB: u64 = 256;
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
@@ -160,7 +160,7 @@ fn lines(loader: usize) -> String {
 
 /// Small requests from clients that read nothing, or little, of large answers; each once took gigabytes.
 #[test]
-fn small_requests_for_large_answers_stay_within_the_memory_of_a_small_budget() {
+fn unread_large_responses_stay_within_a_small_memory_budget() {
     const MEMORY_MB: u64 = 64;
     const LARGE_BYTES: usize = 8 << 20;
     const UNREAD: usize = 200;
@@ -180,17 +180,17 @@ fn small_requests_for_large_answers_stay_within_the_memory_of_a_small_budget() {
         "POST /kv-store/v1/read/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    let mut answer = [0; 12];
-    send(&many).read_exact(&mut answer).expect("an answer");
-    assert_eq!(&answer, b"HTTP/1.1 413", "one key named 300 times");
+    let mut response = [0; 12];
+    send(&many).read_exact(&mut response).expect("an answer");
+    assert_eq!(&response, b"HTTP/1.1 413", "one key named 300 times");
     let get =
         |path: &str| format!("GET /kv-store/v1/kv/{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     for request in [get("large:1?raw=true"), get("large:2"), get("?prefix=large")] {
         let mut unread: Vec<_> = (0..UNREAD).map(|_| send(&request)).collect();
         let mut statuses: BTreeMap<String, usize> = BTreeMap::new();
         for stream in &mut unread {
-            stream.read_exact(&mut answer).expect("an answer");
-            *statuses.entry(String::from_utf8_lossy(&answer).into_owned()).or_default() += 1;
+            stream.read_exact(&mut response).expect("an answer");
+            *statuses.entry(String::from_utf8_lossy(&response).into_owned()).or_default() += 1;
         }
         assert!(
             statuses.contains_key("HTTP/1.1 200") && statuses.contains_key("HTTP/1.1 503"),
@@ -206,7 +206,7 @@ fn small_requests_for_large_answers_stay_within_the_memory_of_a_small_budget() {
 
 /// Each reader thread kept the memory of the values that it had read: 370 MB at a budget of 64, long after the clients had gone.
 #[test]
-fn large_values_that_were_read_take_no_memory_once_they_are_sent() {
+fn memory_for_large_values_is_released_after_sending() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64"]);
     // What can be compressed takes less memory.
@@ -219,7 +219,7 @@ fn large_values_that_were_read_take_no_memory_once_they_are_sent() {
     for n in 0..40 {
         expect_exit(&server.client(&["put", &format!("v{n}")], &value), 0);
     }
-    let mut most = 0;
+    let mut peak_mb = 0;
     for _ in 0..8 {
         let mut clients: Vec<_> = (0..50).map(|n| (server.connect(), n % 40)).collect();
         for (client, n) in &mut clients {
@@ -233,8 +233,8 @@ fn large_values_that_were_read_take_no_memory_once_they_are_sent() {
             // The answer has begun. Nobody reads the rest.
             client.read_exact(&mut [0; 12]).expect("a status");
         }
-        most = most.max(server.memory_kib("RssAnon:") >> 10);
+        peak_mb = peak_mb.max(server.memory_kib("RssAnon:") >> 10);
     }
-    assert!(most < 64 + 96, "{most} MiB");
+    assert!(peak_mb < 64 + 96, "{peak_mb} MiB");
     server.stop();
 }

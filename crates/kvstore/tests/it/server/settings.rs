@@ -7,7 +7,7 @@ use crate::support::running::{Server, expect_exit, kvstore, run, text};
 /// Flags, the environment, and what the message must say.
 type Case = (&'static [&'static str], &'static [(&'static str, &'static str)], &'static str);
 
-fn refused(arguments: &[&str], environment: &[(&str, &str)]) -> String {
+fn startup_error(arguments: &[&str], environment: &[(&str, &str)]) -> String {
     let dir = TempDir::new().expect("a directory");
     let mut command = kvstore(&["serve", "--data-dir"]);
     command
@@ -22,7 +22,7 @@ fn refused(arguments: &[&str], environment: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn settings_that_cannot_be_meant_are_refused_with_advice() {
+fn invalid_settings_are_rejected_with_a_hint() {
     let cases: [Case; 18] = [
         (&["--storage", "oracle"], &[], "embedded"),
         (&[], &[("KVSTORE_STORAGE", "postgres")], "KVSTORE_DATABASE_URL"),
@@ -52,16 +52,16 @@ fn settings_that_cannot_be_meant_are_refused_with_advice() {
         (&["--frobnicate"], &[], "--frobnicate"),
     ];
     for (arguments, environment, advice) in cases {
-        let said = refused(arguments, environment);
-        assert!(said.contains(advice), "{arguments:?} {environment:?} said {said}");
+        let stderr = startup_error(arguments, environment);
+        assert!(stderr.contains(advice), "{arguments:?} {environment:?} said {stderr}");
     }
 }
 
 /// With `--log warning` nothing was logged, errors included.
 #[test]
-fn a_log_level_that_is_not_known_does_not_switch_the_log_off() {
+fn unknown_log_level_does_not_disable_logging() {
     let dir = TempDir::new().expect("a directory");
-    let logs = |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
+    let assert_logs_warning = |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
         let server = Server::start_with(
             &dir.path().join(name),
             arguments,
@@ -72,24 +72,24 @@ fn a_log_level_that_is_not_known_does_not_switch_the_log_off() {
             "{name}: a warning is missing"
         );
     };
-    logs("warning", &["--log", "Warning"], &[]);
-    logs("target", &[], &[("KVSTORE_LOG", "kvstore_storag=debug")]);
+    assert_logs_warning("warning", &["--log", "Warning"], &[]);
+    assert_logs_warning("target", &[], &[("KVSTORE_LOG", "kvstore_storag=debug")]);
     let file = dir.path().join("kvstore.toml");
     std::fs::write(&file, "log = \"Info.\"\n").expect("a file");
     for arguments in
         [&["--log", "verbose"][..], &["--log", ""], &["--config", file.to_str().expect("UTF-8")]]
     {
-        let said = refused(arguments, &[]);
+        let stderr = startup_error(arguments, &[]);
         assert!(
-            said.contains("the log level") && said.contains("KVSTORE_LOG"),
-            "{arguments:?} said {said}"
+            stderr.contains("the log level") && stderr.contains("KVSTORE_LOG"),
+            "{arguments:?} said {stderr}"
         );
     }
 }
 
 /// No pod started beside a Service called `kvstore` or `postgres`, and Compose passes a variable that is not set as an empty one.
 #[test]
-fn variables_that_are_empty_or_of_a_kubernetes_service_count_as_not_given() {
+fn empty_and_kubernetes_service_variables_are_ignored() {
     let dir = TempDir::new().expect("a directory");
     let environment = [
         ("KVSTORE_PORT", "tcp://10.96.12.7:8000"),
@@ -102,19 +102,22 @@ fn variables_that_are_empty_or_of_a_kubernetes_service_count_as_not_given() {
         ("KVSTORE_LOG", ""),
         ("KVSTORE_CORS_ORIGINS", ""),
     ];
-    let said = Server::start_with(&dir.path().join("data"), &[], &environment).stop();
+    let stderr = Server::start_with(&dir.path().join("data"), &[], &environment).stop();
     assert!(
-        said.contains("budget 512 MiB")
-            && said.contains("\"stopped\"")
-            && !said.contains("not a setting"),
-        "{said}"
+        stderr.contains("budget 512 MiB")
+            && stderr.contains("\"stopped\"")
+            && !stderr.contains("not a setting"),
+        "{stderr}"
     );
-    assert!(refused(&[], &[("KVSTORE_PORT", "eighty")]).contains("--port"), "a port that is none");
+    assert!(
+        startup_error(&[], &[("KVSTORE_PORT", "eighty")]).contains("--port"),
+        "a port that is none"
+    );
 }
 
 /// In a container with another port, its health check asked port 8000 for ever.
 #[test]
-fn commands_ask_the_server_that_the_environment_describes() {
+fn commands_use_the_server_address_from_the_environment() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let port = server.url.rsplit(':').next().expect("a port").to_owned();
@@ -135,10 +138,10 @@ fn commands_ask_the_server_that_the_environment_describes() {
 
 /// An empty one would open the store, or serve another one that is empty.
 #[test]
-fn an_empty_variable_that_could_open_or_hide_a_store_is_refused_by_name() {
+fn empty_token_or_storage_variable_is_rejected() {
     for name in ["KVSTORE_TOKEN", "KVSTORE_STORAGE", "KVSTORE_DATABASE_URL"] {
-        let said = refused(&[], &[(name, "")]);
-        assert!(said.contains(&format!("{name} is set and empty")), "{said}");
+        let stderr = startup_error(&[], &[(name, "")]);
+        assert!(stderr.contains(&format!("{name} is set and empty")), "{stderr}");
     }
     let mut command = kvstore(&["config"]);
     command.env("KVSTORE_DATA_DIR", "");
@@ -153,25 +156,26 @@ fn an_empty_variable_that_could_open_or_hide_a_store_is_refused_by_name() {
 
 /// The server did not start after an upgrade.
 #[test]
-fn a_mode_of_the_cache_is_taken_from_earlier_settings_and_ignored_with_a_warning() {
+fn obsolete_cache_mode_is_ignored_with_a_warning() {
     let dir = TempDir::new().expect("a directory");
     let file = dir.path().join("kvstore.toml");
     std::fs::write(&file, "cache = \"validate\"\n").expect("a file");
     let file = file.to_str().expect("UTF-8");
-    let starts = |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
-        let server = Server::start_with(&dir.path().join(name), arguments, environment);
-        assert!(server.stop().contains("the mode of the cache is ignored"), "{name}");
-    };
-    starts("flag", &["--cache", "fenced"], &[]);
-    starts("variable", &[], &[("KVSTORE_CACHE", "validate")]);
-    starts("file", &["--config", file], &[]);
+    let assert_starts_with_warning =
+        |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
+            let server = Server::start_with(&dir.path().join(name), arguments, environment);
+            assert!(server.stop().contains("the mode of the cache is ignored"), "{name}");
+        };
+    assert_starts_with_warning("flag", &["--cache", "fenced"], &[]);
+    assert_starts_with_warning("variable", &[], &[("KVSTORE_CACHE", "validate")]);
+    assert_starts_with_warning("file", &["--config", file], &[]);
 }
 
 #[test]
-fn listening_for_others_needs_a_token_or_a_word() {
+fn non_loopback_listener_needs_a_token_or_insecure_no_auth() {
     let mut command = kvstore(&["serve", "--listen", "0.0.0.0:0", "--data-dir", "/nowhere/at/all"]);
-    let said = text(&run(command, b"").stderr);
-    assert!(said.contains("KVSTORE_TOKEN") && said.contains("--insecure-no-auth"), "{said}");
+    let stderr = text(&run(command, b"").stderr);
+    assert!(stderr.contains("KVSTORE_TOKEN") && stderr.contains("--insecure-no-auth"), "{stderr}");
 
     // With the word it gets as far as the data directory.
     command = kvstore(&[
@@ -186,7 +190,7 @@ fn listening_for_others_needs_a_token_or_a_word() {
 }
 
 #[test]
-fn flags_go_before_the_environment_before_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let dir = TempDir::new().expect("a directory");
     let file = dir.path().join("kvstore.toml");
     std::fs::write(
@@ -200,7 +204,7 @@ fn flags_go_before_the_environment_before_the_file() {
         server.client(&["put", "k", &"x".repeat(length)], b"").status.code()
     };
     let server = Server::start(&dir.path().join("a"), &["--config", file]);
-    assert!(server.said().contains("100 MiB"), "{}", server.said());
+    assert!(server.log().contains("100 MiB"), "{}", server.log());
     assert_eq!((put(&server, 5), put(&server, 6)), (Some(0), Some(2)), "the file's limit is 5");
     server.stop();
 
@@ -220,7 +224,7 @@ fn flags_go_before_the_environment_before_the_file() {
 }
 
 #[test]
-fn a_name_in_the_file_that_is_no_setting_is_an_error() {
+fn unknown_or_invalid_setting_in_the_file_is_an_error() {
     let dir = TempDir::new().expect("a directory");
     let file = dir.path().join("kvstore.toml");
     for (content, advice) in [
@@ -229,31 +233,31 @@ fn a_name_in_the_file_that_is_no_setting_is_an_error() {
         ("memory_mb =", "TOML"),
     ] {
         std::fs::write(&file, content).expect("a file");
-        let said = refused(&["--config", file.to_str().expect("UTF-8")], &[]);
-        assert!(said.contains(advice), "{content} said {said}");
+        let stderr = startup_error(&["--config", file.to_str().expect("UTF-8")], &[]);
+        assert!(stderr.contains(advice), "{content} said {stderr}");
     }
 }
 
 #[test]
-fn a_variable_that_is_no_setting_is_reported() {
+fn unknown_variable_is_reported() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_MEMRY_MB", "100")]);
-    assert!(server.said().contains("KVSTORE_MEMRY_MB"), "{}", server.said());
+    assert!(server.log().contains("KVSTORE_MEMRY_MB"), "{}", server.log());
     server.stop();
 }
 
 #[test]
-fn with_a_token_nobody_gets_in_without_it() {
+fn requests_without_the_correct_token_are_rejected() {
     let dir = TempDir::new().expect("a directory");
     let server =
         Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
-    for wrong in [&["put", "k", "v"][..], &["put", "k", "v", "--token", "secret-tokem"]] {
-        let output = server.client(wrong, b"");
+    for arguments in [&["put", "k", "v"][..], &["put", "k", "v", "--token", "secret-tokem"]] {
+        let output = server.client(arguments, b"");
         expect_exit(&output, 2);
         assert!(text(&output.stderr).contains("KVSTORE_TOKEN"), "{}", text(&output.stderr));
     }
     expect_exit(&server.client(&["put", "k", "v", "--token", "secret-token"], b""), 0);
     assert_eq!(expect_exit(&server.client(&["get", "k", "--token", "secret-token"], b""), 0), "v");
-    let said = server.stop();
-    assert!(!said.contains("secret-token"), "the token is in the log: {said}");
+    let stderr = server.stop();
+    assert!(!stderr.contains("secret-token"), "the token is in the log: {stderr}");
 }

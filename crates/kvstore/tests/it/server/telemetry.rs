@@ -12,11 +12,11 @@ use tempfile::TempDir;
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 #[test]
-fn the_banners_curl_works_as_it_stands() {
+fn curl_command_in_the_banner_works_unchanged() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
-    let banner = server.said();
+    let banner = server.log();
     assert!(
         banner.contains(data.to_str().expect("UTF-8")),
         "the data directory is not in {banner}"
@@ -34,10 +34,10 @@ fn the_banners_curl_works_as_it_stands() {
 }
 
 #[test]
-fn logs_are_json_where_no_terminal_reads_them() {
+fn logs_are_json_if_stderr_is_not_a_terminal() {
     let dir = TempDir::new().expect("a directory");
-    let said = Server::start(&dir.path().join("data"), &[]).stop();
-    let events: Vec<Value> = said
+    let log = Server::start(&dir.path().join("data"), &[]).stop();
+    let events: Vec<Value> = log
         .lines()
         .filter(|line| line.starts_with('{'))
         .map(|line| serde_json::from_str(line).expect("JSON"))
@@ -45,15 +45,15 @@ fn logs_are_json_where_no_terminal_reads_them() {
     for message in ["serving", "stopped"] {
         assert!(
             events.iter().any(|event| event["message"] == message && event["level"] == "INFO"),
-            "no {message} in {said}"
+            "no {message} in {log}"
         );
     }
 }
 
 /// Whoever reads the log may stop (Ctrl-S, a supervisor that hangs) or end.
 #[test]
-fn requests_are_answered_while_nobody_reads_the_log() {
-    for ends in [true, false] {
+fn requests_are_served_while_the_log_is_not_being_read() {
+    for reader_exits in [true, false] {
         let dir = TempDir::new().expect("a directory");
         let mut command = kvstore(&[
             "serve",
@@ -80,7 +80,7 @@ fn requests_are_answered_while_nobody_reads_the_log() {
             "{}livez",
             api.split_whitespace().last().expect("a URL").trim_end_matches("kv-store/v1/")
         );
-        let _unread = (!ends).then_some(log);
+        let _unread = (!reader_exits).then_some(log);
 
         let mut requests = std::process::Command::new("curl");
         requests.args([
@@ -104,13 +104,13 @@ fn requests_are_answered_while_nobody_reads_the_log() {
         assert_eq!(
             status.and_then(|status| status.code()),
             Some(0),
-            "the reader of the log ended: {ends}"
+            "the reader of the log ended: {reader_exits}"
         );
     }
 }
 
 #[test]
-fn the_metrics_of_each_tier_are_there() {
+fn metrics_of_every_layer_are_exported() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
@@ -146,7 +146,7 @@ fn the_metrics_of_each_tier_are_there() {
 }
 
 #[test]
-fn an_idle_server_is_small() {
+fn idle_server_uses_little_memory() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["health"], b""), 0);
@@ -156,12 +156,12 @@ fn an_idle_server_is_small() {
 }
 
 #[test]
-fn probes_answer() {
+fn health_probes_respond() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"] {
-        let answer = server.http_get(path);
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{path}: {answer}");
+        let response = server.http_get(path);
+        assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");
     }
     assert_eq!(text(server.http_get("/nothing").as_bytes()).split(' ').nth(1), Some("404"));
     server.stop();

@@ -12,7 +12,7 @@ use std::{
 };
 
 use kvstore_storage::{Clock, SystemClock};
-use kvstore_testkit::{Authority, free_port};
+use kvstore_testkit::{TestCa, free_port};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -20,17 +20,17 @@ use tempfile::TempDir;
 use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
 
 /// An authority, and a server's certificate of it.
-struct Files {
+struct TlsFixture {
     dir: TempDir,
-    authority: Authority,
+    authority: TestCa,
     certificate: PathBuf,
     key: PathBuf,
 }
 
-impl Files {
+impl TlsFixture {
     fn new() -> Self {
         let (dir, authority) =
-            (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
+            (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
         let (certificate, key) = issue(&authority, dir.path());
         Self { dir, authority, certificate, key }
     }
@@ -57,10 +57,10 @@ impl Files {
     }
 }
 
-fn issue(authority: &Authority, folder: &Path) -> (PathBuf, PathBuf) {
+fn issue(authority: &TestCa, dir: &Path) -> (PathBuf, PathBuf) {
     authority
         .issue(&["localhost", "127.0.0.1"])
-        .and_then(|issued| issued.write_to(folder))
+        .and_then(|issued| issued.write_to(dir))
         .expect("files")
 }
 
@@ -83,12 +83,12 @@ fn metric(page: &str, name: &str) -> f64 {
 }
 
 #[test]
-fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
-    let files = Files::new();
-    let server = files.serve(&[]);
+fn curl_openssl_and_the_cli_connect_over_https() {
+    let fixture = TlsFixture::new();
+    let server = fixture.serve(&[]);
     assert!(server.url.starts_with("https://127.0.0.1:"), "{}", server.url);
     let url = format!("{}/kv-store/v1/kv/k/", server.url);
-    let put = files.curl(&[
+    let put = fixture.curl(&[
         "-X",
         "PUT",
         &url,
@@ -100,14 +100,14 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
     assert!(expect_exit(&put, 0).contains(r#""version":1"#));
     // Three requests on one connection, the second of them for hyper.
     let raw = format!("{url}?raw=true");
-    let page = expect_exit(&files.curl(&["-w", "%{num_connects};", &url, &raw, &url]), 0);
+    let page = expect_exit(&fixture.curl(&["-w", "%{num_connects};", &url, &raw, &url]), 0);
     assert_eq!(page.matches("in secret").count(), 3, "{page}");
     assert_eq!(page.matches("0;").count(), 2, "one connection is enough: {page}");
-    let large = files.path("large");
+    let large = fixture.path("large");
     fs::write(&large, vec![b'x'; 3 << 20]).expect("a file");
     let upload = format!("@{}", large.display());
     expect_exit(
-        &files.curl(&[
+        &fixture.curl(&[
             "-f",
             "-X",
             "PUT",
@@ -119,23 +119,23 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
         ]),
         0,
     );
-    assert_eq!(files.curl(&[&raw]).stdout.len(), 3 << 20);
+    assert_eq!(fixture.curl(&[&raw]).stdout.len(), 3 << 20);
 
     let mut command = kvstore(&["get", "k", "--url", &server.url]);
-    command.env("KVSTORE_CA_FILE", files.authority.file());
+    command.env("KVSTORE_CA_FILE", fixture.authority.file());
     assert_eq!(expect_exit(&run(command, b""), 0).len(), 3 << 20);
     let untrusting = run(kvstore(&["get", "k", "--url", &server.url]), b"");
     expect_exit(&untrusting, 7);
     assert!(text(&untrusting.stderr).contains("--ca-file"), "{}", text(&untrusting.stderr));
 
     // The health check of a container knows the server by its certificate.
-    let mut beside = kvstore(&["health"]);
-    beside
+    let mut health_check = kvstore(&["health"]);
+    health_check
         .env("KVSTORE_LISTEN", server.url.trim_start_matches("https://"))
-        .env("KVSTORE_TLS_CERT", &files.certificate);
-    expect_exit(&run(beside, b""), 0);
+        .env("KVSTORE_TLS_CERT", &fixture.certificate);
+    expect_exit(&run(health_check, b""), 0);
 
-    let metrics = expect_exit(&files.curl(&[&format!("{}/metrics", server.url)]), 0);
+    let metrics = expect_exit(&fixture.curl(&[&format!("{}/metrics", server.url)]), 0);
     assert!(
         metric(&metrics, "kvstore_tls_certificate_expiry_timestamp_seconds") > 1e9,
         "{metrics}"
@@ -146,7 +146,7 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
     );
 
     for version in ["-tls1_2", "-tls1_3"] {
-        let session = files.path(version).display().to_string();
+        let session = fixture.path(version).display().to_string();
         assert!(
             s_client(&server, &[version, "-sess_out", &session]).contains("New, TLSv1"),
             "{version}"
@@ -160,28 +160,28 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
 }
 
 #[test]
-fn plain_http_is_told_to_use_https() {
-    let files = Files::new();
-    let server = files.serve(&[]);
-    let answer =
-        files.curl(&["-i", &format!("{}/kv-store/v1/kv/k/", server.url.replace("https", "http"))]);
-    let answer = expect_exit(&answer, 0);
-    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("https://"), "{answer}");
-    let refused = run(kvstore(&["get", "k", "--url", &server.url.replace("https", "http")]), b"");
-    expect_exit(&refused, 2);
+fn plain_http_request_gets_a_hint_to_use_https() {
+    let fixture = TlsFixture::new();
+    let server = fixture.serve(&[]);
+    let response = fixture
+        .curl(&["-i", &format!("{}/kv-store/v1/kv/k/", server.url.replace("https", "http"))]);
+    let response = expect_exit(&response, 0);
+    assert!(response.starts_with("HTTP/1.1 400 ") && response.contains("https://"), "{response}");
+    let rejected = run(kvstore(&["get", "k", "--url", &server.url.replace("https", "http")]), b"");
+    expect_exit(&rejected, 2);
     assert!(
-        text(&refused.stderr).contains("Begin the URL with https://"),
+        text(&rejected.stderr).contains("Begin the URL with https://"),
         "{}",
-        text(&refused.stderr)
+        text(&rejected.stderr)
     );
     server.stop();
 }
 
 /// Clients that say little or nothing had all places.
 #[test]
-fn a_handshake_that_is_never_finished_gives_way() {
-    let files = Files::new();
-    let server = files.serve(&["--max-connections", "2"]);
+fn stalled_handshake_is_evicted_at_the_connection_limit() {
+    let fixture = TlsFixture::new();
+    let server = fixture.serve(&["--max-connections", "2"]);
     let address = server.url.trim_start_matches("https://");
     let mut silent: Vec<_> = (0..4)
         .map(|_| std::net::TcpStream::connect(address).expect("the server listens"))
@@ -191,7 +191,7 @@ fn a_handshake_that_is_never_finished_gives_way() {
         stream.write_all(&[0x16, 3, 1, 2, 0, 1]).expect("it is sent");
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
     }
-    expect_exit(&files.curl(&["-f", &format!("{}/kv-store/v1/kv/", server.url)]), 0);
+    expect_exit(&fixture.curl(&["-f", &format!("{}/kv-store/v1/kv/", server.url)]), 0);
     let closed = silent
         .iter_mut()
         .filter_map(|stream| stream.read(&mut [0]).ok())
@@ -203,62 +203,62 @@ fn a_handshake_that_is_never_finished_gives_way() {
 }
 
 #[test]
-fn a_certificate_is_replaced_under_load_and_a_broken_one_is_refused() {
-    let files = Files::new();
-    let server = files.serve(&[]);
+fn certificate_reloads_under_load_and_an_invalid_one_is_rejected() {
+    let fixture = TlsFixture::new();
+    let server = fixture.serve(&[]);
     let (serving, served) = (AtomicBool::new(true), AtomicUsize::new(0));
-    let shown = || s_client(&server, &["-showcerts"]);
+    let show_certificates = || s_client(&server, &["-showcerts"]);
     let url = format!("{}/kv-store/v1/kv/", server.url);
     thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
                 while serving.load(Ordering::Relaxed) {
-                    expect_exit(&files.curl(&["-f", &url]), 0);
+                    expect_exit(&fixture.curl(&["-f", &url]), 0);
                     served.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
-        let go_on = |what: &str| {
+        let wait_for_requests = |description: &str| {
             let before = served.load(Ordering::Relaxed);
-            eventually(what, || served.load(Ordering::Relaxed) > before + 4);
+            eventually(description, || served.load(Ordering::Relaxed) > before + 4);
         };
-        go_on("requests are answered");
+        wait_for_requests("requests are answered");
         let certificate =
             |text: &str| text.split("-----").nth(2).map(str::to_owned).expect("a certificate");
-        let first = certificate(&shown());
-        issue(&files.authority, files.dir.path());
+        let first = certificate(&show_certificates());
+        issue(&fixture.authority, fixture.dir.path());
         server.signal(Signal::HUP);
         server.wait_for("the TLS certificate was read again");
-        let second = certificate(&shown());
+        let second = certificate(&show_certificates());
         assert_ne!(first, second, "new connections get the new certificate");
-        go_on("requests go on");
-        fs::write(&files.certificate, "not a certificate").expect("a file");
+        wait_for_requests("requests go on");
+        fs::write(&fixture.certificate, "not a certificate").expect("a file");
         server.signal(Signal::HUP);
-        let said = server.wait_for("the last one stays");
-        assert!(said.contains("holds no certificate"), "{said}");
-        assert_eq!(certificate(&shown()), second);
-        go_on("requests go on with the last one");
+        let output = server.wait_for("the last one stays");
+        assert!(output.contains("holds no certificate"), "{output}");
+        assert_eq!(certificate(&show_certificates()), second);
+        wait_for_requests("requests go on with the last one");
         serving.store(false, Ordering::Relaxed);
     });
     server.stop();
 }
 
 #[test]
-fn files_that_cannot_be_used_are_named_with_the_cure() {
-    let files = Files::new();
-    let other = files.path("other");
+fn unusable_tls_files_are_reported_with_a_hint() {
+    let fixture = TlsFixture::new();
+    let other = fixture.path("other");
     fs::create_dir(&other).expect("a folder");
-    let (_, other_key) = issue(&files.authority, &other);
-    let sealed = files.path("sealed.pem");
+    let (_, other_key) = issue(&fixture.authority, &other);
+    let encrypted_key = fixture.path("sealed.pem");
     let mut command = Command::new("openssl");
     command
         .args(["pkey", "-aes256", "-passout", "pass:secret", "-out"])
-        .arg(&sealed)
+        .arg(&encrypted_key)
         .arg("-in")
-        .arg(&files.key);
+        .arg(&fixture.key);
     expect_exit(&run(command, b""), 0);
-    let [certificate, key, other_key, sealed, data] =
-        [&files.certificate, &files.key, &other_key, &sealed, &files.path("data")]
+    let [certificate, key, other_key, encrypted_key, data] =
+        [&fixture.certificate, &fixture.key, &other_key, &encrypted_key, &fixture.path("data")]
             .map(|path| path.display().to_string());
     for (arguments, reason) in [
         (&["--tls-cert", &*certificate][..], "give the file with the key as --tls-key"),
@@ -267,7 +267,7 @@ fn files_that_cannot_be_used_are_named_with_the_cure() {
             &["--tls-cert", &certificate, "--tls-key", &other_key],
             "is not the one of the certificate",
         ),
-        (&["--tls-cert", &certificate, "--tls-key", &sealed], "has a passphrase"),
+        (&["--tls-cert", &certificate, "--tls-key", &encrypted_key], "has a passphrase"),
         (&["--tls-cert", &certificate, "--tls-key", &certificate], "holds no key"),
         (&["--tls-cert", &key, "--tls-key", &key], "holds no certificate"),
         (&["--tls-cert", "/nowhere.pem", "--tls-key", &key], "/nowhere.pem can't be read"),
@@ -277,26 +277,29 @@ fn files_that_cannot_be_used_are_named_with_the_cure() {
             "leave one of them out",
         ),
     ] {
-        let refused = run(
+        let rejected = run(
             kvstore(
                 &[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &data], arguments].concat(),
             ),
             b"",
         );
-        expect_exit(&refused, 2);
-        let said = text(&refused.stderr);
-        assert!(said.contains(reason) && said.lines().count() == 1, "{arguments:?} said {said}");
+        expect_exit(&rejected, 2);
+        let output = text(&rejected.stderr);
+        assert!(
+            output.contains(reason) && output.lines().count() == 1,
+            "{arguments:?} said {output}"
+        );
     }
 }
 
 #[test]
-fn a_certificate_that_ends_is_warned_about() {
-    let files = Files::new();
+fn expiring_or_expired_certificate_is_reported() {
+    let fixture = TlsFixture::new();
     let write = |parameters: &CertificateParams| {
         let key = KeyPair::generate().expect("a key");
-        fs::write(&files.certificate, parameters.self_signed(&key).expect("a certificate").pem())
+        fs::write(&fixture.certificate, parameters.self_signed(&key).expect("a certificate").pem())
             .expect("a file");
-        fs::write(&files.key, key.serialize_pem()).expect("a file");
+        fs::write(&fixture.key, key.serialize_pem()).expect("a file");
     };
     let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
     let now = Duration::from_secs(SystemClock::default().wall().whole_seconds().unsigned_abs());
@@ -306,20 +309,20 @@ fn a_certificate_that_ends_is_warned_about() {
         ("the TLS certificate ends soon", "WARNING"),
         ("the TLS certificate has expired", "PROBLEM"),
     ] {
-        let server = files.serve(&[]);
+        let server = fixture.serve(&[]);
         server.wait_for(warning);
         server.stop();
         let mut doctor = kvstore(&["doctor", "--listen", "127.0.0.1:0", "--data-dir"]);
         doctor
-            .arg(files.path("data"))
+            .arg(fixture.path("data"))
             .arg("--tls-cert")
-            .arg(&files.certificate)
+            .arg(&fixture.certificate)
             .arg("--tls-key")
-            .arg(&files.key);
-        let said = text(&run(doctor, b"").stdout);
+            .arg(&fixture.key);
+        let output = text(&run(doctor, b"").stdout);
         assert!(
-            said.lines().any(|line| line.starts_with(level) && line.contains(" tls ")),
-            "{said}"
+            output.lines().any(|line| line.starts_with(level) && line.contains(" tls ")),
+            "{output}"
         );
         parameters.not_after = date_time_ymd(2001, 1, 1);
         write(&parameters);
@@ -327,15 +330,15 @@ fn a_certificate_that_ends_is_warned_about() {
 }
 
 #[test]
-fn a_self_signed_certificate_is_made_once_and_trusted_by_its_file() {
+fn self_signed_certificate_is_generated_once_and_works_as_ca_file() {
     let dir = TempDir::new().expect("a folder");
     let data = dir.path().join("data");
-    let mut made = None;
+    let mut first_certificate = None;
     for _ in 0..2 {
         let server = Server::start(&data, &["--tls-self-signed"]);
         let file = data.join("tls/cert.pem");
-        let said = server.said();
-        assert!(said.contains(&format!("--ca-file '{}'", file.display())), "{said}");
+        let output = server.log();
+        assert!(output.contains(&format!("--ca-file '{}'", file.display())), "{output}");
         for url in [&server.url, &server.url.replace("127.0.0.1", "localhost")] {
             let client = |arguments: &[&str]| {
                 let mut command = kvstore(&[arguments, &["--url", url]].concat());
@@ -352,7 +355,7 @@ fn a_self_signed_certificate_is_made_once_and_trusted_by_its_file() {
         assert_eq!((mode(&data.join("tls")), mode(&data.join("tls/key.pem"))), (0o700, 0o600));
         let content = fs::read_to_string(&file).expect("a certificate");
         assert_eq!(
-            *made.get_or_insert_with(|| content.clone()),
+            *first_certificate.get_or_insert_with(|| content.clone()),
             content,
             "the second start keeps it"
         );
@@ -361,67 +364,73 @@ fn a_self_signed_certificate_is_made_once_and_trusted_by_its_file() {
 }
 
 /// Starts a node of a cluster that is known by these URLs, with a certificate or without.
-fn start_node(files: &Files, nodes: &[String], own: &str, has_certificate: bool) -> Server {
-    let (_, address) = own.split_once("://").expect("a URL");
+fn start_node(
+    fixture: &TlsFixture,
+    nodes: &[String],
+    own_url: &str,
+    has_certificate: bool,
+) -> Server {
+    let (_, address) = own_url.split_once("://").expect("a URL");
     let mut command = kvstore(&["serve", "--listen", address, "--data-dir"]);
     command
-        .arg(files.path(&address.replace(':', "-")))
+        .arg(fixture.path(&address.replace(':', "-")))
         .env("REPLICA_NODES", nodes.join(","))
-        .env("KVSTORE_CA_FILE", files.authority.file());
+        .env("KVSTORE_CA_FILE", fixture.authority.file());
     if has_certificate {
-        command.env("KVSTORE_TLS_CERT", &files.certificate).env("KVSTORE_TLS_KEY", &files.key);
+        command.env("KVSTORE_TLS_CERT", &fixture.certificate).env("KVSTORE_TLS_KEY", &fixture.key);
     }
     Server::start_command(command)
 }
 
-fn three(scheme: &str) -> Vec<String> {
+fn three_node_urls(scheme: &str) -> Vec<String> {
     (0..3).map(|_| format!("{scheme}://127.0.0.1:{}", free_port().expect("a port"))).collect()
 }
 
 /// What the command line gets from a node.
-fn ask(files: &Files, server: &Server, arguments: &[&str]) -> Output {
+fn run_client(fixture: &TlsFixture, server: &Server, arguments: &[&str]) -> Output {
     let mut command = kvstore(arguments);
-    command.env("KVSTORE_URL", &server.url).env("KVSTORE_CA_FILE", files.authority.file());
+    command.env("KVSTORE_URL", &server.url).env("KVSTORE_CA_FILE", fixture.authority.file());
     run(command, b"")
 }
 
 #[test]
-fn a_cluster_over_tls_elects_a_leader_and_takes_writes_at_a_follower() {
-    let files = Files::new();
-    let nodes = three("https");
-    let servers: Vec<_> = nodes.iter().map(|own| start_node(&files, &nodes, own, true)).collect();
-    let leads = |server: &Server| {
+fn tls_cluster_elects_a_leader_and_accepts_writes_at_a_follower() {
+    let fixture = TlsFixture::new();
+    let nodes = three_node_urls("https");
+    let servers: Vec<_> =
+        nodes.iter().map(|own_url| start_node(&fixture, &nodes, own_url, true)).collect();
+    let is_leader = |server: &Server| {
         let url = format!("{}/kv-store/v1/health/leader/", server.url);
-        files.curl(&["-f", "-o", "/dev/null", &url]).status.success()
+        fixture.curl(&["-f", "-o", "/dev/null", &url]).status.success()
     };
-    eventually("there is a leader", || servers.iter().any(leads));
-    let (leaders, followers): (Vec<_>, Vec<_>) = servers.into_iter().partition(leads);
+    eventually("there is a leader", || servers.iter().any(is_leader));
+    let (leaders, followers): (Vec<_>, Vec<_>) = servers.into_iter().partition(is_leader);
     let [one, two] = &followers[..] else { panic!("{} nodes do not lead", followers.len()) };
     eventually("a follower takes a write", || {
-        ask(&files, one, &["put", "k", "v"]).status.success()
+        run_client(&fixture, one, &["put", "k", "v"]).status.success()
     });
-    assert_eq!(expect_exit(&ask(&files, two, &["get", "k"]), 0), "v");
+    assert_eq!(expect_exit(&run_client(&fixture, two, &["get", "k"]), 0), "v");
     leaders.into_iter().for_each(|leader| drop(leader.stop()));
     eventually("the others elect another one", || {
-        ask(&files, two, &["put", "k", "w"]).status.success()
+        run_client(&fixture, two, &["put", "k", "w"]).status.success()
     });
-    assert_eq!(expect_exit(&ask(&files, one, &["get", "k"]), 0), "w");
+    assert_eq!(expect_exit(&run_client(&fixture, one, &["get", "k"]), 0), "w");
 }
 
 /// The members of a cluster keep the URLs that it was made with.
 #[test]
-fn a_cluster_is_given_certificates_node_by_node() {
-    let files = Files::new();
-    let nodes = three("http");
+fn cluster_can_enable_tls_one_node_at_a_time() {
+    let fixture = TlsFixture::new();
+    let nodes = three_node_urls("http");
     let mut servers: Vec<_> =
-        nodes.iter().map(|own| start_node(&files, &nodes, own, false)).collect();
-    for (at, own) in nodes.iter().enumerate() {
-        let takes_writes =
-            |server: &Server| ask(&files, server, &["put", "k", own]).status.success();
-        eventually("each node takes writes", || servers.iter().all(takes_writes));
-        servers.remove(at).stop();
-        servers.insert(at, start_node(&files, &nodes, own, true));
-        eventually("the node is back", || servers.get(at).is_some_and(takes_writes));
+        nodes.iter().map(|own_url| start_node(&fixture, &nodes, own_url, false)).collect();
+    for (index, own_url) in nodes.iter().enumerate() {
+        let accepts_writes =
+            |server: &Server| run_client(&fixture, server, &["put", "k", own_url]).status.success();
+        eventually("each node takes writes", || servers.iter().all(accepts_writes));
+        servers.remove(index).stop();
+        servers.insert(index, start_node(&fixture, &nodes, own_url, true));
+        eventually("the node is back", || servers.get(index).is_some_and(accepts_writes));
     }
     assert!(servers.iter().all(|server| server.url.starts_with("https://")));
 }

@@ -29,10 +29,10 @@ const HEIGHT: u32 = 1000;
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// Browsers that tests have left, and how many tests use one. Starting one takes longer than most tests of a page.
-static LEFT: Mutex<(Vec<Chromium>, usize)> = Mutex::new((Vec::new(), 0));
+static POOL: Mutex<(Vec<Chromium>, usize)> = Mutex::new((Vec::new(), 0));
 
-fn left() -> MutexGuard<'static, (Vec<Chromium>, usize)> {
-    LEFT.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_pool() -> MutexGuard<'static, (Vec<Chromium>, usize)> {
+    POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A browser for one test. It goes to the next one; those that are left end with the last.
@@ -40,15 +40,15 @@ pub(crate) struct Browser(Option<Chromium>);
 
 impl Browser {
     pub(crate) fn start() -> Self {
-        let earlier = {
-            let mut left = left();
-            left.1 += 1;
-            left.0.pop()
+        let reused = {
+            let mut pool = lock_pool();
+            pool.1 += 1;
+            pool.0.pop()
         };
         // Counted already, it must be given back also where what follows fails.
-        let mut browser = Self(earlier);
+        let mut browser = Self(reused);
         match &browser.0 {
-            Some(earlier) => earlier.renew(),
+            Some(reused) => reused.reset(),
             None => browser.0 = Some(Chromium::start()),
         }
         browser
@@ -66,13 +66,13 @@ impl Deref for Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         // What a failed test has left may hang, and nobody must wait for its end.
-        let sound = self.0.take().filter(|_| !std::thread::panicking());
-        let mut left = left();
-        left.1 -= 1;
-        left.0.extend(sound);
-        let ended = if left.1 == 0 { std::mem::take(&mut left.0) } else { Vec::new() };
-        drop(left);
-        drop(ended);
+        let reusable = self.0.take().filter(|_| !std::thread::panicking());
+        let mut pool = lock_pool();
+        pool.1 -= 1;
+        pool.0.extend(reusable);
+        let to_close = if pool.1 == 0 { std::mem::take(&mut pool.0) } else { Vec::new() };
+        drop(pool);
+        drop(to_close);
     }
 }
 
@@ -98,7 +98,7 @@ impl Chromium {
             .spawn()
             .expect("chromedriver starts: `make deps-test` installs it");
         let mut lines = BufReader::new(driver.stdout.take().expect("a pipe")).lines();
-        let port = lines.by_ref().map_while(Result::ok).find_map(|line| port_in(&line));
+        let port = lines.by_ref().map_while(Result::ok).find_map(|line| parse_port(&line));
         let address = format!("127.0.0.1:{}", port.expect("chromedriver tells its port"));
         let mut browser = Self { driver, address, session: String::new(), profile };
         let data = format!("--user-data-dir={}", browser.profile.path().join("data").display());
@@ -119,28 +119,31 @@ impl Chromium {
         // Chromium refuses to run as root with its sandbox.
         options.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
         let millis = u64::try_from(DEADLINE.as_millis()).expect("a deadline in milliseconds");
-        let wanted = json!({
+        let capabilities = json!({
             "goog:chromeOptions": { "args": options },
             "goog:loggingPrefs": { "browser": "ALL", "performance": "ALL" },
             "timeouts": { "script": millis, "pageLoad": millis },
         });
-        let session =
-            browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
+        let session = browser.call(
+            "POST",
+            "/session",
+            &json!({ "capabilities": { "alwaysMatch": capabilities } }),
+        );
         browser.session = session["sessionId"].as_str().expect("a session").to_owned();
         browser
     }
 
     /// Another tab in the place of those that a test has left: it knows no tokens and has no preferences.
-    fn renew(&self) {
-        let left = self.tabs();
+    fn reset(&self) {
+        let old_tabs = self.tabs();
         let tab = self.new_tab();
-        for earlier in left {
-            self.show_tab(&earlier);
+        for old_tab in old_tabs {
+            self.show_tab(&old_tab);
             self.call("DELETE", &format!("/session/{}/window", self.session), &Value::Null);
         }
         self.show_tab(&tab);
         self.resize(WIDTH, HEIGHT);
-        self.complaints();
+        self.console_errors();
         self.requests();
     }
 
@@ -158,7 +161,7 @@ impl Chromium {
 
     /// Opens an empty tab; gives its handle. It is not shown yet.
     fn new_tab(&self) -> String {
-        self.ask("window/new", &json!({ "type": "tab" }))["handle"]
+        self.send_command("window/new", &json!({ "type": "tab" }))["handle"]
             .as_str()
             .expect("a handle")
             .to_owned()
@@ -166,8 +169,8 @@ impl Chromium {
 
     /// Brings a tab to the front, which hides the others. What follows is done in it.
     pub(crate) fn show_tab(&self, handle: &str) {
-        self.ask("window", &json!({ "handle": handle }));
-        self.ask("goog/cdp/execute", &json!({ "cmd": "Page.bringToFront", "params": {} }));
+        self.send_command("window", &json!({ "handle": handle }));
+        self.send_command("goog/cdp/execute", &json!({ "cmd": "Page.bringToFront", "params": {} }));
     }
 
     /// Loads a page in a tab of its own.
@@ -178,12 +181,12 @@ impl Chromium {
 
     /// Loads a page.
     pub(crate) fn open(&self, url: &str) {
-        self.ask("url", &json!({ "url": url }));
+        self.send_command("url", &json!({ "url": url }));
     }
 
     /// What a script in the page returns.
     pub(crate) fn run(&self, script: &str) -> Value {
-        self.ask("execute/sync", &json!({ "script": script, "args": [] }))
+        self.send_command("execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// Waits until an expression in the page is true, and fails at the deadline. It is asked again and again from outside: a page that is
@@ -191,14 +194,14 @@ impl Chromium {
     #[track_caller]
     pub(crate) fn wait(&self, what: &str, expression: &str) {
         let body = json!({ "script": format!("return Boolean({expression})"), "args": [] });
-        let mut answer = Ok(Value::Null);
+        let mut response = Ok(Value::Null);
         let found = wait_until(what, DEADLINE, || {
-            answer = self.try_ask("execute/sync", &body);
-            Ok(answer == Ok(Value::Bool(true)))
+            response = self.try_send_command("execute/sync", &body);
+            Ok(response == Ok(Value::Bool(true)))
         });
         if found.is_err() {
             panic!(
-                "not in time: {what}: {answer:?}; the page says: {}",
+                "not in time: {what}: {response:?}; the page says: {}",
                 self.run("return document.body.innerText.slice(0, 2000)")
             );
         }
@@ -208,24 +211,24 @@ impl Chromium {
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
-        let begun = Instant::now();
+        let started = Instant::now();
         while let Err(error) =
-            self.try_ask(&format!("element/{}/click", self.find(selector)), &json!({}))
+            self.try_send_command(&format!("element/{}/click", self.find(selector)), &json!({}))
         {
             // The page may have replaced it since it was found, or its dialog may not be open yet.
-            let may_pass =
+            let is_transient =
                 ["stale element", "not interactable"].iter().any(|cause| error.contains(cause));
-            assert!(may_pass && begun.elapsed() < DEADLINE, "a click on {selector}: {error}");
+            assert!(is_transient && started.elapsed() < DEADLINE, "a click on {selector}: {error}");
         }
     }
 
     /// Replaces what is in a field by typing.
     #[track_caller]
-    pub(crate) fn type_in(&self, selector: &str, text: &str) {
+    pub(crate) fn type_into(&self, selector: &str, text: &str) {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
         let element = self.find(selector);
         // U+E009 is the control key; U+E000 lets go of it. Clearing a field by WebDriver escapes React's notice.
-        self.ask(
+        self.send_command(
             &format!("element/{element}/value"),
             &json!({ "text": format!("\u{e009}a\u{e000}\u{e003}{text}") }),
         );
@@ -233,38 +236,39 @@ impl Chromium {
 
     /// Replaces what is in a field by pasting.
     #[track_caller]
-    pub(crate) fn paste_in(&self, selector: &str, text: &str) {
-        self.type_in(selector, "");
-        self.ask(
+    pub(crate) fn paste_into(&self, selector: &str, text: &str) {
+        self.type_into(selector, "");
+        self.send_command(
             "goog/cdp/execute",
             &json!({ "cmd": "Input.insertText", "params": { "text": text } }),
         );
     }
 
     fn find(&self, selector: &str) -> String {
-        let found = self.ask("element", &json!({ "using": "css selector", "value": selector }));
+        let found =
+            self.send_command("element", &json!({ "using": "css selector", "value": selector }));
         found[ELEMENT].as_str().expect("an element").to_owned()
     }
 
     /// Pretends that the reader prefers a dark or a light page.
-    pub(crate) fn prefer(&self, scheme: &str) {
+    pub(crate) fn set_color_scheme(&self, scheme: &str) {
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
-        self.ask(
+        self.send_command(
             "goog/cdp/execute",
             &json!({ "cmd": "Emulation.setEmulatedMedia", "params": features }),
         );
     }
 
     pub(crate) fn resize(&self, width: u32, height: u32) {
-        self.ask("window/rect", &json!({ "width": width, "height": height }));
+        self.send_command("window/rect", &json!({ "width": width, "height": height }));
     }
 
     /// Saves what is seen as `<name>.png` in the folder that `KVSTORE_TEST_SCREENSHOTS` names, if it names one.
-    pub(crate) fn picture(&self, name: &str) {
-        let Some(folder) = std::env::var_os("KVSTORE_TEST_SCREENSHOTS") else { return };
+    pub(crate) fn screenshot(&self, name: &str) {
+        let Some(dir) = std::env::var_os("KVSTORE_TEST_SCREENSHOTS") else { return };
         let encoded =
             self.call("GET", &format!("/session/{}/screenshot", self.session), &Value::Null);
-        let path = std::path::Path::new(&folder).join(format!("{name}.png"));
+        let path = std::path::Path::new(&dir).join(format!("{name}.png"));
         let bytes = STANDARD.decode(encoded.as_str().expect("a picture")).expect("base64");
         std::fs::write(&path, bytes)
             .map_err(|error| format!("{}: {error}", path.display()))
@@ -272,8 +276,8 @@ impl Chromium {
     }
 
     /// What the console has said since it was last asked, but for what pages only tell.
-    pub(crate) fn complaints(&self) -> Vec<String> {
-        let entries = self.ask("se/log", &json!({ "type": "browser" }));
+    pub(crate) fn console_errors(&self) -> Vec<String> {
+        let entries = self.send_command("se/log", &json!({ "type": "browser" }));
         let entries = entries.as_array().expect("a log").iter();
         entries
             .filter(|entry| entry["level"] != "INFO" && entry["level"] != "DEBUG")
@@ -283,7 +287,7 @@ impl Chromium {
 
     /// The URLs that were asked for since it was last asked, those that were refused included.
     pub(crate) fn requests(&self) -> Vec<String> {
-        let entries = self.ask("se/log", &json!({ "type": "performance" }));
+        let entries = self.send_command("se/log", &json!({ "type": "performance" }));
         let events = entries.as_array().expect("a log").iter().map(|entry| {
             let event: Value =
                 serde_json::from_str(entry["message"].as_str().expect("an event")).expect("JSON");
@@ -296,11 +300,12 @@ impl Chromium {
 
     /// A command of the session.
     #[track_caller]
-    fn ask(&self, command: &str, body: &Value) -> Value {
-        self.try_ask(command, body).unwrap_or_else(|error| panic!("{command} with {body}: {error}"))
+    fn send_command(&self, command: &str, body: &Value) -> Value {
+        self.try_send_command(command, body)
+            .unwrap_or_else(|error| panic!("{command} with {body}: {error}"))
     }
 
-    fn try_ask(&self, command: &str, body: &Value) -> Result<Value, String> {
+    fn try_send_command(&self, command: &str, body: &Value) -> Result<Value, String> {
         self.try_call("POST", &format!("/session/{}/{command}", self.session), body)
     }
 
@@ -314,17 +319,17 @@ impl Chromium {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let mut stream = TcpStream::connect(&self.address).map_err(|error| error.to_string())?;
         stream.set_read_timeout(Some(2 * DEADLINE)).map_err(|error| error.to_string())?;
-        let head = format!(
+        let headers = format!(
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}",
             self.address,
             body.len()
         );
-        write!(stream, "{head}\r\nContent-Type: application/json\r\n\r\n{body}")
+        write!(stream, "{headers}\r\nContent-Type: application/json\r\n\r\n{body}")
             .map_err(|error| error.to_string())?;
-        let answer = read_body(stream)?;
-        let value =
-            serde_json::from_slice::<Value>(&answer).map_err(|error| error.to_string())?["value"]
-                .take();
+        let response = read_body(stream)?;
+        let value = serde_json::from_slice::<Value>(&response)
+            .map_err(|error| error.to_string())?["value"]
+            .take();
         if value["error"].is_string() {
             Err(format!("{}: {}", value["error"], value["message"]))
         } else {
@@ -362,7 +367,7 @@ fn read_body(stream: TcpStream) -> Result<Vec<u8>, String> {
     Ok(body)
 }
 
-fn port_in(line: &str) -> Option<u16> {
+fn parse_port(line: &str) -> Option<u16> {
     line.strip_prefix("ChromeDriver was started successfully on port ")?
         .trim_end_matches('.')
         .parse()

@@ -42,11 +42,16 @@ impl Nodes {
 
     /// `kvstore serve` for a node with these in its `REPLICA_NODES`.
     pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
-        self.command_of(kvstore(&[]), node, all)
+        self.command_with_binary(kvstore(&[]), node, all)
     }
 
     /// The same with another binary.
-    pub(crate) fn command_of(&self, mut command: Command, node: usize, all: &[usize]) -> Command {
+    pub(crate) fn command_with_binary(
+        &self,
+        mut command: Command,
+        node: usize,
+        all: &[usize],
+    ) -> Command {
         command.args(["serve", "--listen", &self.address(node), "--data-dir"]);
         let all: Vec<_> = all.iter().map(|node| self.address(*node)).collect();
         command.arg(self.data(node)).env("REPLICA_NODES", all.join(","));
@@ -54,9 +59,9 @@ impl Nodes {
     }
 
     /// Runs `kvstore cluster` on the directory of a stopped node.
-    pub(crate) fn offline(&self, verb: &str, node: usize, code: i32) -> String {
+    pub(crate) fn run_offline(&self, subcommand: &str, node: usize, code: i32) -> String {
         let mut command =
-            kvstore(&["cluster", verb, "--listen", &self.address(node), "--data-dir"]);
+            kvstore(&["cluster", subcommand, "--listen", &self.address(node), "--data-dir"]);
         let output = run(
             {
                 command.arg(self.data(node));

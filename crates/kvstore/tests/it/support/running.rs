@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// No test waits longer for anything.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// No command takes longer, on however busy a machine.
-const COMMAND_MAX: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
 
 /// The binary with an environment of its own: settings of the machine must not reach it.
@@ -45,16 +45,16 @@ pub(crate) fn run(mut command: Command, stdin: &[u8]) -> Output {
         let _ = pipe.write_all(&bytes);
     });
     let pid = Pid::from_child(&child);
-    let (ended, end) = mpsc::channel::<()>();
-    let watcher = std::thread::spawn(move || {
-        if end.recv_timeout(COMMAND_MAX) == Err(RecvTimeoutError::Timeout) {
+    let (finished_sender, finished) = mpsc::channel::<()>();
+    let watchdog = std::thread::spawn(move || {
+        if finished.recv_timeout(COMMAND_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             // It may have ended just now.
             let _ = kill_process(pid, Signal::KILL);
         }
     });
     let output = child.wait_with_output().expect("the command ends");
-    drop(ended);
-    watcher.join().expect("the watcher ends");
+    drop(finished_sender);
+    watchdog.join().expect("the watcher ends");
     writer.join().expect("the input is written");
     output
 }
@@ -78,7 +78,7 @@ pub(crate) fn expect_exit(output: &Output, code: i32) -> String {
 
 /// What the server has said, and whether it has closed its mouth.
 #[derive(Default)]
-struct Said {
+struct CapturedLog {
     text: String,
     closed: bool,
 }
@@ -86,7 +86,7 @@ struct Said {
 /// A server in a process of its own.
 pub(crate) struct Server {
     child: Child,
-    said: Arc<(Mutex<Said>, Condvar)>,
+    log: Arc<(Mutex<CapturedLog>, Condvar)>,
     pub(crate) url: String,
 }
 
@@ -115,12 +115,12 @@ impl Server {
             .spawn()
             .expect("the server starts");
         let stderr = child.stderr.take().expect("a pipe");
-        let said = Arc::new((Mutex::new(Said::default()), Condvar::new()));
+        let log = Arc::new((Mutex::new(CapturedLog::default()), Condvar::new()));
         std::thread::spawn({
-            let said = Arc::clone(&said);
-            move || listen(BufReader::new(stderr), &said)
+            let log = Arc::clone(&log);
+            move || capture_log(BufReader::new(stderr), &log)
         });
-        let mut server = Self { child, said, url: String::new() };
+        let mut server = Self { child, log, url: String::new() };
         let banner = server.wait_for("stop     Ctrl-C");
         let line = banner
             .lines()
@@ -137,9 +137,9 @@ impl Server {
 
     /// Waits until the server has said this, and gives all that it said.
     pub(crate) fn wait_for(&self, part: &str) -> String {
-        let (said, changed) = &*self.said;
-        let guard = said.lock().expect("no panic while listening");
-        let waiting = |said: &mut Said| !said.closed && !said.text.contains(part);
+        let (log, changed) = &*self.log;
+        let guard = log.lock().expect("no panic while listening");
+        let waiting = |log: &mut CapturedLog| !log.closed && !log.text.contains(part);
         let (guard, timeout) =
             changed.wait_timeout_while(guard, DEADLINE, waiting).expect("no panic while listening");
         assert!(
@@ -150,8 +150,8 @@ impl Server {
         guard.text.clone()
     }
 
-    pub(crate) fn said(&self) -> String {
-        self.said.0.lock().expect("no panic while listening").text.clone()
+    pub(crate) fn log(&self) -> String {
+        self.log.0.lock().expect("no panic while listening").text.clone()
     }
 
     pub(crate) fn pid(&self) -> Pid {
@@ -164,13 +164,13 @@ impl Server {
 
     /// Waits for the process to end by itself or by a signal sent before.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        let (said, changed) = &*self.said;
-        let guard = said.lock().expect("no panic while listening");
-        let (said, timeout) = changed
-            .wait_timeout_while(guard, DEADLINE, |said| !said.closed)
+        let (log, changed) = &*self.log;
+        let guard = log.lock().expect("no panic while listening");
+        let (log, timeout) = changed
+            .wait_timeout_while(guard, DEADLINE, |log| !log.closed)
             .expect("no panic while listening");
-        assert!(!timeout.timed_out(), "the server did not end, and said {}", said.text);
-        drop(said);
+        assert!(!timeout.timed_out(), "the server did not end, and said {}", log.text);
+        drop(log);
         self.child.wait().expect("an exit status")
     }
 
@@ -178,9 +178,9 @@ impl Server {
     pub(crate) fn stop(mut self) -> String {
         self.signal(Signal::TERM);
         let status = self.wait();
-        let said = self.said();
-        assert_eq!(status.code(), Some(0), "{said}");
-        said
+        let log = self.log();
+        assert_eq!(status.code(), Some(0), "{log}");
+        log
     }
 
     /// Runs a command of the client against this server.
@@ -227,12 +227,12 @@ impl Drop for Server {
     }
 }
 
-fn listen(mut reader: impl BufRead, (said, changed): &(Mutex<Said>, Condvar)) {
+fn capture_log(mut reader: impl BufRead, (log, changed): &(Mutex<CapturedLog>, Condvar)) {
     let mut line = Vec::new();
     loop {
         line.clear();
         let read = reader.read_until(b'\n', &mut line).unwrap_or(0);
-        let mut guard = said.lock().expect("no panic while listening");
+        let mut guard = log.lock().expect("no panic while listening");
         guard.closed = read == 0;
         guard.text.push_str(&String::from_utf8_lossy(&line));
         changed.notify_all();
@@ -244,6 +244,6 @@ fn listen(mut reader: impl BufRead, (said, changed): &(Mutex<Said>, Condvar)) {
 
 /// Waits until a condition holds.
 #[track_caller]
-pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_until(what, DEADLINE, || Ok(holds())).expect("in time");
+pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    wait_until(description, DEADLINE, || Ok(condition())).expect("in time");
 }

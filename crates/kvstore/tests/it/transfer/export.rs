@@ -5,7 +5,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    backup::create::on_a_small_disk,
+    backup::create::with_small_disk,
     support::running::{Server, expect_exit, kvstore, run, text},
 };
 
@@ -25,7 +25,7 @@ fn server(entries: usize) -> (Server, TempDir) {
 }
 
 #[test]
-fn an_export_is_what_was_imported_in_the_order_of_keys() {
+fn export_contains_the_imported_entries_in_key_order() {
     let (server, dir) = server(12_000);
     let exported = server.client(&["export"], b"");
     let lines = expect_exit(&exported, 0);
@@ -52,7 +52,7 @@ fn an_export_is_what_was_imported_in_the_order_of_keys() {
 }
 
 #[test]
-fn metadata_is_kept_where_it_is_asked_for() {
+fn export_includes_metadata_on_request() {
     let (server, _dir) = server(3);
     let lines = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
     let listed = expect_exit(&server.client(&["list", "-o", "json"], b""), 0);
@@ -70,13 +70,14 @@ fn metadata_is_kept_where_it_is_asked_for() {
 }
 
 #[test]
-fn an_export_of_a_later_version_is_imported_without_its_new_members() {
+fn import_ignores_unknown_fields_from_a_later_version() {
     let (server, dir) = server(3);
-    let today = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
-    let tomorrow = today.replace("\"version\":", "\"owner\":\"ada\",\"version\":");
-    for (name, how) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
+    let current_export = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
+    let future_export = current_export.replace("\"version\":", "\"owner\":\"ada\",\"version\":");
+    for (name, options) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
         let other = Server::start(&dir.path().join(name), &[]);
-        let imported = other.client(&[&["import", "-"], how].concat(), tomorrow.as_bytes());
+        let imported =
+            other.client(&[&["import", "-"], options].concat(), future_export.as_bytes());
         assert_eq!(expect_exit(&imported, 0), "3 entries stored\n");
         assert!(
             text(&imported.stderr)
@@ -84,7 +85,7 @@ fn an_export_of_a_later_version_is_imported_without_its_new_members() {
             "{}",
             text(&imported.stderr)
         );
-        let export = [&["export"], how].concat();
+        let export = [&["export"], options].concat();
         assert_eq!(
             expect_exit(&other.client(&export, b""), 0),
             expect_exit(&server.client(&export, b""), 0),
@@ -97,28 +98,28 @@ fn an_export_of_a_later_version_is_imported_without_its_new_members() {
 
 /// The line of such an entry was cut in two, so that no import took the file.
 #[test]
-fn a_document_that_ends_with_a_line_break_is_one_line_and_comes_back_byte_for_byte() {
+fn document_with_trailing_newline_round_trips_on_one_line() {
     let (server, dir) = server(0);
     let documents: [&[u8]; 3] = [b"{\n  \"a\": 1\n}\n", b"{\"a\": 1}\n", b"\r\nnull"];
-    for (at, document) in documents.iter().enumerate() {
+    for (index, document) in documents.iter().enumerate() {
         expect_exit(
             &server.client(
-                &["put", &at.to_string(), "-", "--content-type", "application/json"],
+                &["put", &index.to_string(), "-", "--content-type", "application/json"],
                 document,
             ),
             0,
         );
     }
-    for (name, how) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
-        let lines = expect_exit(&server.client(&[&["export"], how].concat(), b""), 0);
+    for (name, options) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
+        let lines = expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
         assert_eq!(lines.lines().count(), documents.len(), "{lines}");
         let other = Server::start(&dir.path().join(name), &[]);
-        expect_exit(&other.client(&[&["import", "-"], how].concat(), lines.as_bytes()), 0);
-        for (at, document) in documents.iter().enumerate() {
+        expect_exit(&other.client(&[&["import", "-"], options].concat(), lines.as_bytes()), 0);
+        for (index, document) in documents.iter().enumerate() {
             assert_eq!(
-                other.client(&["get", &at.to_string()], b"").stdout,
+                other.client(&["get", &index.to_string()], b"").stdout,
                 *document,
-                "{at} of {name}"
+                "{index} of {name}"
             );
         }
         other.stop();
@@ -127,7 +128,7 @@ fn a_document_that_ends_with_a_line_break_is_one_line_and_comes_back_byte_for_by
 }
 
 #[test]
-fn a_store_is_restored_exactly_into_an_empty_one_and_only_there() {
+fn import_with_metadata_is_exact_and_requires_an_empty_store() {
     let (server, dir) = server(5_000);
     // Versions, revisions and times that differ, an expiry, and a hole in the revisions.
     for key in ["k00001", "k00002", "k00001", "zz"] {
@@ -153,22 +154,22 @@ fn a_store_is_restored_exactly_into_an_empty_one_and_only_there() {
     expect_exit(&other.client(&["import", "--with-metadata", path], b""), 0);
     let put = expect_exit(&other.client(&["put", "k00001", "later"], b""), 0);
     assert!(put.contains("version 4"), "{put}");
-    let refused = other.client(&["import", "--with-metadata", path], b"");
-    expect_exit(&refused, 2);
+    let rejected = other.client(&["import", "--with-metadata", path], b"");
+    expect_exit(&rejected, 2);
     assert!(
-        text(&refused.stderr).contains("something else was written"),
+        text(&rejected.stderr).contains("something else was written"),
         "{}",
-        text(&refused.stderr)
+        text(&rejected.stderr)
     );
     // Lines without metadata are no entries.
     let third = Server::start(&dir.path().join("third"), &[]);
-    let refused =
+    let rejected =
         third.client(&["import", "--with-metadata", "-"], b"{\"key\":\"a\",\"value\":\"1\"}\n");
-    expect_exit(&refused, 2);
+    expect_exit(&rejected, 2);
     assert!(
-        text(&refused.stderr).contains("line 1: it has no version"),
+        text(&rejected.stderr).contains("line 1: it has no version"),
         "{}",
-        text(&refused.stderr)
+        text(&rejected.stderr)
     );
     for server in [server, other, third] {
         server.stop();
@@ -176,7 +177,7 @@ fn a_store_is_restored_exactly_into_an_empty_one_and_only_there() {
 }
 
 #[test]
-fn large_values_take_the_pages_that_they_need() {
+fn large_values_are_exported_across_multiple_pages() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let value = "v".repeat(3 << 20);
@@ -204,7 +205,7 @@ fn large_server(dir: &TempDir) -> Server {
 }
 
 /// Runs a shell in a file system of 4 MiB that `disk` is the place of and `$K` the binary.
-fn on_the_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::process::Output {
+fn run_on_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::process::Output {
     let disk = dir.path().join("disk");
     std::fs::create_dir_all(&disk).expect("a directory");
     let line = format!(
@@ -212,13 +213,13 @@ fn on_the_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::proce
         disk.display(),
         env!("CARGO_BIN_EXE_kvstore")
     );
-    run(on_a_small_disk(&disk, &line, &server.url), b"")
+    run(with_small_disk(&disk, &line, &server.url), b"")
 }
 
 /// The counts were of what had been handed over, not of what was in the file; a part had the name of a whole file; and no advice led on
 /// where the file was compressed.
 #[test]
-fn an_export_to_a_full_disk_counts_what_is_there_and_can_be_gone_on_with() {
+fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
     let lines = expect_exit(&server.client(&["export"], b""), 0);
@@ -230,27 +231,27 @@ fn an_export_to_a_full_disk_counts_what_is_there_and_can_be_gone_on_with() {
              $K export {name} --resume; echo code $?; ls -A; cp {name} '{}'",
             outside.display()
         );
-        let output = on_the_small_disk(&dir, &server, &script);
-        let (said, told) = (expect_exit(&output, 0), text(&output.stderr));
-        let counted = told
+        let output = run_on_small_disk(&dir, &server, &script);
+        let (stdout, stderr) = (expect_exit(&output, 0), text(&output.stderr));
+        let counted = stderr
             .split_once("the export stopped after ")
             .and_then(|(_, rest)| rest.split(' ').next())
             .expect("a count");
-        assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{told}");
+        assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{stderr}");
         let expected = format!(
             "code 2\n{name}.export-state\n{name}.part\n{counted} read: {counted} would be stored, 0 had expired, 0 can't be stored\n\
              code 2\n12000 entries exported\ncode 0\n{name}\n"
         );
-        assert_eq!(said, expected, "{told}");
+        assert_eq!(stdout, expected, "{stderr}");
         assert!(
-            told.contains("No space left on device")
-                && told.contains("--resume")
-                && told.contains("make room"),
-            "{told}"
+            stderr.contains("No space left on device")
+                && stderr.contains("--resume")
+                && stderr.contains("make room"),
+            "{stderr}"
         );
         assert!(
-            told.contains("broke off, and ") && told.contains("going on after the key \"k"),
-            "{told}"
+            stderr.contains("broke off, and ") && stderr.contains("going on after the key \"k"),
+            "{stderr}"
         );
         let other = Server::start(&dir.path().join(format!("other-{name}")), &[]);
         expect_exit(&other.client(&["import", outside.to_str().expect("UTF-8")], b""), 0);
@@ -265,7 +266,7 @@ fn an_export_to_a_full_disk_counts_what_is_there_and_can_be_gone_on_with() {
 
 /// Lines of one prefix followed those of another, and the file said nothing of it.
 #[test]
-fn an_export_is_not_gone_on_with_as_another_one() {
+fn export_cannot_be_resumed_with_different_options() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
     let script = "$K export all --prefix k; before=$(cksum <all.part); for other in '--prefix k01' '--prefix k --start k00001' '--prefix k --end k1' \
@@ -274,12 +275,12 @@ fn an_export_is_not_gone_on_with_as_another_one() {
     // The server goes by a second name.
     let script =
         script.replace("http://localhost:1", &server.url.replace("127.0.0.1", "localhost"));
-    let output = on_the_small_disk(&dir, &server, &script);
-    let told = text(&output.stderr);
+    let output = run_on_small_disk(&dir, &server, &script);
+    let stderr = text(&output.stderr);
     assert_eq!(
         expect_exit(&output, 0),
         format!("{}all.export-state\nall.part\ncode 2\n", "code 2\n".repeat(6)),
-        "{told}"
+        "{stderr}"
     );
     let url = &server.url;
     for other in [
@@ -292,14 +293,14 @@ fn an_export_is_not_gone_on_with_as_another_one() {
         format!("this one is of {url};"),
         "there is no ".to_owned(),
     ] {
-        assert!(told.contains(&other), "{other} is missing in {told}");
+        assert!(stderr.contains(&other), "{other} is missing in {stderr}");
     }
     server.stop();
 }
 
 /// Browsers name what is not whole so too. With --force such a file was emptied, and a link led that to any file.
 #[test]
-fn a_part_of_another_program_is_left_alone() {
+fn partial_file_of_another_program_is_not_modified() {
     let (server, dir) = server(3);
     let export = |arguments: &[&str]| {
         let mut command = kvstore(arguments);
@@ -308,20 +309,24 @@ fn a_part_of_another_program_is_left_alone() {
     };
     let (part, precious) = (dir.path().join("all.part"), dir.path().join("precious"));
     std::fs::write(&part, "precious").expect("a file");
-    for how in
+    for options in
         [&["export", "all"][..], &["export", "all", "--force"], &["export", "all", "--resume"]]
     {
-        let output = export(how);
+        let output = export(options);
         expect_exit(&output, 2);
-        let told = text(&output.stderr);
-        assert!(told.contains("move it away"), "{how:?}: {told}");
-        assert_eq!(std::fs::read_to_string(&part).expect("the file"), "precious", "{how:?}");
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains("move it away"), "{options:?}: {stderr}");
+        assert_eq!(std::fs::read_to_string(&part).expect("the file"), "precious", "{options:?}");
     }
     std::fs::rename(&part, &precious).expect("it is moved away");
     std::os::unix::fs::symlink(&precious, &part).expect("a link");
-    for how in [&["export", "all"][..], &["export", "all", "--force"]] {
-        expect_exit(&export(how), 2);
-        assert_eq!(std::fs::read_to_string(&precious).expect("the file"), "precious", "{how:?}");
+    for options in [&["export", "all"][..], &["export", "all", "--force"]] {
+        expect_exit(&export(options), 2);
+        assert_eq!(
+            std::fs::read_to_string(&precious).expect("the file"),
+            "precious",
+            "{options:?}"
+        );
     }
     std::fs::remove_file(&part).expect("the link");
     expect_exit(&export(&["export", "all"]), 0);
@@ -329,31 +334,31 @@ fn a_part_of_another_program_is_left_alone() {
 }
 
 #[test]
-fn a_file_is_replaced_once_the_new_one_is_whole() {
+fn existing_file_is_replaced_only_by_a_complete_export() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
     let script = "echo old >all; chmod 600 all; $K export all; echo code $?; $K export all --resume; echo code $?; \
         $K export all --force; echo code $?; cat all; mount -o remount,size=64m \"$PWD\"; \
         $K export all --resume; echo code $?; ls -A; wc -l <all; stat -c %a all; \
         $K export all --force --prefix k0000; cat all | wc -l; mkdir folder; $K export folder --force; echo code $?";
-    let output = on_the_small_disk(&dir, &server, script);
-    let told = text(&output.stderr);
+    let output = run_on_small_disk(&dir, &server, script);
+    let stderr = text(&output.stderr);
     let expected = "code 2\ncode 2\ncode 2\nold\n12000 entries exported\ncode 0\nall\n12000\n600\n10 entries exported\n10\ncode 2\n";
-    assert_eq!(expect_exit(&output, 0), expected, "{told}");
+    assert_eq!(expect_exit(&output, 0), expected, "{stderr}");
     assert!(
-        told.contains("is there already; replace it with --force")
-            && told.contains("is a directory"),
-        "{told}"
+        stderr.contains("is there already; replace it with --force")
+            && stderr.contains("is a directory"),
+        "{stderr}"
     );
     assert!(
-        told.contains("broke off, and it is there; replace it with --force in place of --resume"),
-        "{told}"
+        stderr.contains("broke off, and it is there; replace it with --force in place of --resume"),
+        "{stderr}"
     );
     server.stop();
 }
 
 #[test]
-fn an_export_of_nothing_is_a_whole_file_of_its_kind() {
+fn empty_export_is_a_valid_file_for_every_compression() {
     let (server, dir) = server(3);
     for name in ["none", "none.gz", "none.zst"] {
         let file = dir.path().join(name);
@@ -371,12 +376,12 @@ fn an_export_of_nothing_is_a_whole_file_of_its_kind() {
 }
 
 #[test]
-fn a_full_disk_is_an_error_that_says_what_to_do() {
+fn full_disk_error_includes_a_hint() {
     let (server, _dir) = server(2_000);
     let output = server.client(&["export", "/dev/full"], b"");
     expect_exit(&output, 2);
-    let said = text(&output.stderr);
-    assert!(said.contains("No space left on device") && said.contains("make room"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("No space left on device") && stderr.contains("make room"), "{stderr}");
     let output = server.client(&["export", "/nowhere/file"], b"");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("/nowhere/file"), "{}", text(&output.stderr));

@@ -29,7 +29,7 @@ fn more_than_one_batch_is_stored_and_later_lines_win() {
 }
 
 #[test]
-fn what_was_listed_can_be_imported() {
+fn list_output_can_be_imported() {
     let (server, _dir) = server();
     expect_exit(&server.client(&["put", "k", "-"], b"\xff\x00"), 0);
     let listed = expect_exit(&server.client(&["list", "-o", "json"], b""), 0);
@@ -40,14 +40,14 @@ fn what_was_listed_can_be_imported() {
 }
 
 #[test]
-fn an_import_of_nothing_stores_nothing() {
+fn empty_import_stores_nothing() {
     let (server, _dir) = server();
     assert_eq!(expect_exit(&server.client(&["import", "-"], b"\n\n"), 0), "0 entries stored\n");
     server.stop();
 }
 
 #[test]
-fn of_many_lines_with_few_keys_the_last_of_each_wins() {
+fn last_line_wins_for_duplicate_keys() {
     let (server, _dir) = server();
     let lines: String =
         (0..20_000).map(|n| format!("{{\"key\":\"k{}\",\"value\":\"{n}\"}}\n", n % 7)).collect();
@@ -66,7 +66,7 @@ fn of_many_lines_with_few_keys_the_last_of_each_wins() {
 }
 
 #[test]
-fn a_key_that_comes_again_in_a_later_batch_is_not_overtaken() {
+fn batches_with_the_same_keys_are_applied_in_order() {
     let (server, _dir) = server();
     // The same thousand keys, batch after batch: were two of them under way together, either could win.
     let lines: String = (0..40_000)
@@ -81,7 +81,7 @@ fn a_key_that_comes_again_in_a_later_batch_is_not_overtaken() {
 }
 
 #[test]
-fn compressed_files_are_imported_by_their_names_and_a_pipe_by_its_bytes() {
+fn compression_is_detected_by_file_name_or_pipe_content() {
     let (server, dir) = server();
     let lines: String =
         (0..3_000).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"{n}\"}}\n")).collect();
@@ -90,11 +90,11 @@ fn compressed_files_are_imported_by_their_names_and_a_pipe_by_its_bytes() {
         let file = dir.path().join(name);
         let path = file.to_str().expect("UTF-8");
         expect_exit(&server.client(&["export", path], b""), 0);
-        let packed = std::fs::read(&file).expect("the file");
-        assert!(packed.len() < lines.len() / 2, "{name} has {} bytes", packed.len());
+        let compressed = std::fs::read(&file).expect("the file");
+        assert!(compressed.len() < lines.len() / 2, "{name} has {} bytes", compressed.len());
         assert_eq!(expect_exit(&server.client(&["import", path], b""), 0), "3000 entries stored\n");
         assert_eq!(
-            expect_exit(&server.client(&["import", "-"], &packed), 0),
+            expect_exit(&server.client(&["import", "-"], &compressed), 0),
             "3000 entries stored\n"
         );
         assert!(
@@ -121,8 +121,8 @@ fn a_dry_run_checks_every_line_and_stores_nothing() {
         expect_exit(&output, 2),
         "5 read: 2 would be stored, 0 had expired, 2 can't be stored\n"
     );
-    let said = text(&output.stderr);
-    assert!(said.contains("line 2: ") && said.contains("line 5: "), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("line 2: ") && stderr.contains("line 5: "), "{stderr}");
     let output = run(kvstore(&["import", "--dry-run", "-"]), b"{\"key\":\"a\",\"value\":\"1\"}\n");
     expect_exit(&output, 0);
     assert_eq!(
@@ -133,7 +133,7 @@ fn a_dry_run_checks_every_line_and_stores_nothing() {
 }
 
 #[test]
-fn what_expired_is_not_stored_and_what_expires_still_does() {
+fn expired_entries_are_skipped_and_expiry_times_are_kept() {
     let (server, _dir) = server();
     let lines = "{\"key\":\"gone\",\"value\":\"1\",\"expires_at\":\"2020-01-01T00:00:00Z\"}\n{\"key\":\"soon\",\"value\":\"2\",\"ttl\":1000}\n";
     assert_eq!(
@@ -149,13 +149,13 @@ fn what_expired_is_not_stored_and_what_expires_still_does() {
     );
     expect_exit(&server.client(&["delete", "soon"], b""), 0);
     expect_exit(&server.client(&["import", "-"], exported.as_bytes()), 0);
-    let again = expect_exit(&server.client(&["get", "soon", "--json"], b""), 0);
-    assert!(again.contains("expires_at"), "{again}");
+    let reimported = expect_exit(&server.client(&["get", "soon", "--json"], b""), 0);
+    assert!(reimported.contains("expires_at"), "{reimported}");
     server.stop();
 }
 
 #[test]
-fn progress_for_a_program_is_a_line_of_json() {
+fn json_progress_is_reported_as_ndjson() {
     let (server, dir) = server();
     let file = dir.path().join("lines");
     let lines: String =
@@ -179,7 +179,7 @@ fn progress_for_a_program_is_a_line_of_json() {
 }
 
 #[test]
-fn an_import_from_a_pipe_with_a_name_keeps_no_state_beside_it() {
+fn import_from_a_named_pipe_writes_no_state_file() {
     let (server, _dir) = server();
     let binary = env!("CARGO_BIN_EXE_kvstore");
     let mut shell = std::process::Command::new("bash");

@@ -23,9 +23,9 @@ fn free_port() -> u16 {
 }
 
 /// Another store's process, ended with the test.
-pub(crate) struct Other(Child);
+pub(crate) struct ForeignStoreProcess(Child);
 
-impl Other {
+impl ForeignStoreProcess {
     fn start(program: &str, arguments: &[&str]) -> Self {
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -33,7 +33,7 @@ impl Other {
     }
 }
 
-impl Drop for Other {
+impl Drop for ForeignStoreProcess {
     fn drop(&mut self) {
         // It may have ended already.
         let _ = self.0.kill();
@@ -41,15 +41,15 @@ impl Drop for Other {
     }
 }
 
-pub(crate) fn redis(dir: &Path) -> (Other, u16) {
+pub(crate) fn redis(dir: &Path) -> (ForeignStoreProcess, u16) {
     let port = free_port();
     let dir = dir.to_str().expect("UTF-8");
-    let other = Other::start(
+    let process = ForeignStoreProcess::start(
         "redis-server",
         &["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir", dir],
     );
     eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
-    (other, port)
+    (process, port)
 }
 
 pub(crate) fn redis_cli(port: u16, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
@@ -59,9 +59,9 @@ pub(crate) fn redis_cli(port: u16, arguments: &[&str], stdin: &[u8]) -> Vec<u8> 
 }
 
 #[test]
-fn strings_of_a_redis_come_with_their_times_to_live() {
+fn redis_strings_are_imported_with_their_ttls() {
     let (server, dir) = server();
-    let (other, port) = redis(dir.path());
+    let (process, port) = redis(dir.path());
     // More than one SCAN gives; among them what is text, what is bytes, and what expires.
     let sets: String = (0..3_500).map(|n| format!("SET k{n:04} {n}\n")).collect();
     redis_cli(port, &[], sets.as_bytes());
@@ -81,15 +81,16 @@ fn strings_of_a_redis_come_with_their_times_to_live() {
     );
     let output = server.client(&["import", "--from-redis", &url, "--progress", "json"], b"");
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
-    let said = text(&output.stderr);
+    let stderr = text(&output.stderr);
     // Keys of every type are counted by DBSIZE, and looked at.
-    assert!(said.contains("\"keys\":3506,\"keys_total\":3506,"), "{said}");
+    assert!(stderr.contains("\"keys\":3506,\"keys_total\":3506,"), "{stderr}");
     let output = server.client(&["import", "--from-redis", &url], b"");
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
-    let said = text(&output.stderr);
+    let stderr = text(&output.stderr);
     assert!(
-        said.contains("2 keys of type hash not imported") && said.contains("1 key of type list"),
-        "{said}"
+        stderr.contains("2 keys of type hash not imported")
+            && stderr.contains("1 key of type list"),
+        "{stderr}"
     );
 
     let keys = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
@@ -114,7 +115,7 @@ fn strings_of_a_redis_come_with_their_times_to_live() {
     );
     let output = server.client(&["import", "--from-redis", &url, "--skip-invalid"], b"");
     assert_eq!(expect_exit(&output, 0), "3503 entries stored, 4 skipped\n");
-    drop(other);
+    drop(process);
     let output = server.client(&["import", "--from-redis", &url], b"");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("can't reach the Redis"), "{}", text(&output.stderr));
@@ -154,23 +155,23 @@ fn a_redis_without_strings_is_imported() {
 
 /// A part of a cluster's keys was imported, with exit code 0.
 #[test]
-fn one_node_of_a_cluster_is_said_to_be_a_part() {
+fn import_from_one_redis_cluster_node_is_reported_as_partial() {
     let (server, dir) = server();
     let (port, bus) = (free_port(), free_port().to_string());
-    let folder = dir.path().to_str().expect("UTF-8");
+    let redis_dir = dir.path().to_str().expect("UTF-8");
     let arguments = [
         "--port",
         &port.to_string(),
         "--bind",
         "127.0.0.1",
         "--dir",
-        folder,
+        redis_dir,
         "--cluster-enabled",
         "yes",
         "--cluster-port",
         &bus,
     ];
-    let _node = Other::start("redis-server", &arguments);
+    let _node = ForeignStoreProcess::start("redis-server", &arguments);
     eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
     let import =
         || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
@@ -194,7 +195,7 @@ fn etcdctl(endpoint: &str, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_etcdctl_prints_is_imported() {
+fn etcdctl_output_is_imported() {
     let (server, dir) = server();
     let (clients, peers) =
         (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
@@ -207,7 +208,7 @@ fn what_etcdctl_prints_is_imported() {
         ["--initial-advertise-peer-urls", &peers],
         ["--initial-cluster", &format!("default={peers}")],
     ];
-    let _other = Other::start("etcd", &arguments.concat());
+    let _etcd = ForeignStoreProcess::start("etcd", &arguments.concat());
     eventually("the etcd answers", || {
         text(&etcdctl(&clients, &["put", "fruit/apple", "red"], b"")) == "OK\n"
     });
@@ -262,7 +263,7 @@ const CONSUL: &str = r#"[
 "#;
 
 #[test]
-fn what_consul_exports_is_imported() {
+fn consul_export_is_imported() {
     let (server, dir) = server();
     let file = dir.path().join("consul.json");
     let path = file.to_str().expect("UTF-8");

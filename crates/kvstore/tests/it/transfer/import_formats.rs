@@ -10,12 +10,12 @@ fn server() -> (Server, TempDir) {
 }
 
 /// All that is stored, as lines.
-fn stored(server: &Server) -> String {
+fn export_all(server: &Server) -> String {
     expect_exit(&server.client(&["export", "-"], b""), 0)
 }
 
 #[test]
-fn files_of_other_programs_are_recognised() {
+fn files_of_other_programs_are_recognized() {
     let heroes =
         "{\"key\":\"hero\",\"value\":\"batman\"}\n{\"key\":\"villain\",\"value\":\"joker\"}\n";
     let in_utf_16: Vec<u8> = "\u{feff}key;value\r\nhero;batman\r\nvillain;joker\r\n"
@@ -36,26 +36,26 @@ fn files_of_other_programs_are_recognised() {
         let (server, _dir) = server();
         let output = server.client(&["import", "-"], input);
         assert_eq!(expect_exit(&output, 0), "2 entries stored\n", "{}", String::from_utf8_lossy(input));
-        assert_eq!(stored(&server), heroes, "{}", String::from_utf8_lossy(input));
+        assert_eq!(export_all(&server), heroes, "{}", String::from_utf8_lossy(input));
     }
 }
 
 #[test]
-fn a_file_that_is_half_one_format_and_half_another_is_stored_as_far_as_it_is_understood() {
+fn mixed_format_file_is_imported_up_to_the_first_invalid_line() {
     let (server, _dir) = server();
     let half = b"{\"key\":\"a\",\"value\":\"1\"}\n{\"db\":0,\"key\":\"b\",\"ttl\":-1,\"type\":\"string\",\"value\":\"2\"}\nc;3\n";
     let output = server.client(&["import", "-"], half);
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("line 3"), "{}", text(&output.stderr));
     assert_eq!(
-        stored(&server),
+        export_all(&server),
         "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n"
     );
 }
 
 #[test]
-fn rows_that_do_not_fit_their_header_are_refused_and_told() {
-    for (table, said, entries) in [
+fn rows_that_do_not_match_the_header_are_reported() {
+    for (csv, expected, entries) in [
         ("key,value\na,1\nb,\"2\nc,3\nd,4\n", "a quote is not closed", 1),
         ("key,value\na,1\nb,1,20\n", "3 cells under 2 columns", 1),
         (
@@ -66,14 +66,14 @@ fn rows_that_do_not_fit_their_header_are_refused_and_told() {
         ("key,value,,\na,1,,\nb,\"2\n\",,", "", 2),
     ] {
         let (server, _dir) = server();
-        let output = server.client(&["import", "-"], table.as_bytes());
-        assert!(text(&output.stderr).contains(said), "{table}: {}", text(&output.stderr));
-        assert_eq!(stored(&server).lines().count(), entries, "{table}");
+        let output = server.client(&["import", "-"], csv.as_bytes());
+        assert!(text(&output.stderr).contains(expected), "{csv}: {}", text(&output.stderr));
+        assert_eq!(export_all(&server).lines().count(), entries, "{csv}");
     }
 }
 
 #[test]
-fn a_table_for_spreadsheets_comes_back_byte_for_byte() {
+fn spreadsheet_safe_csv_round_trips_byte_for_byte() {
     let (server, dir) = server();
     let lines = concat!(
         "{\"key\":\"+1\",\"value\":\"-5\"}\n",
@@ -84,26 +84,26 @@ fn a_table_for_spreadsheets_comes_back_byte_for_byte() {
         "{\"key\":\"quoted\",\"value\":\"'=1\"}\n",
     );
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
-    let before = stored(&server);
+    let before = export_all(&server);
     let path = dir.path().join("table.csv");
     let path = path.to_str().expect("UTF-8");
     expect_exit(&server.client(&["export", "--format", "csv", path], b""), 0);
-    let table = std::fs::read_to_string(path).expect("a table");
-    assert!(table.lines().all(|row| !row.starts_with(['=', '+'])), "{table}");
+    let csv = std::fs::read_to_string(path).expect("a table");
+    assert!(csv.lines().all(|row| !row.starts_with(['=', '+'])), "{csv}");
     let (other, _other_dir) = self::server();
     expect_exit(&other.client(&["import", path], b""), 0);
-    assert_eq!(stored(&other), before, "{table}");
+    assert_eq!(export_all(&other), before, "{csv}");
 }
 
 #[test]
-fn text_that_is_json_can_become_json() {
+fn json_flag_stores_valid_json_text_as_json() {
     let (server, _dir) = server();
     expect_exit(
         &server.client(&["import", "--json", "-"], b"key,value\na,\"{\"\"b\"\":1.10}\"\nc,Ada\n"),
         0,
     );
     assert_eq!(
-        stored(&server),
+        export_all(&server),
         "{\"key\":\"a\",\"value\":{\"b\":1.10},\"content_type\":\"application/json\"}\n{\"key\":\"c\",\"value\":\"Ada\"}\n"
     );
 }

@@ -16,22 +16,27 @@ fn server() -> (Server, TempDir) {
 
 /// A hash was left out, and the import said that nothing was skipped.
 #[test]
-fn keys_of_a_redis_that_are_no_strings_are_skipped_and_named() {
+fn non_string_redis_keys_are_skipped_and_reported() {
     let (server, dir) = server();
     let (_redis, port) = redis(dir.path());
     let url = format!("redis://127.0.0.1:{port}");
     redis_cli(port, &["SET", "visits", "100"], b"");
     redis_cli(port, &["HSET", "user:1", "name", "Ann"], b"");
     redis_cli(port, &["-n", "3", "SET", "elsewhere", "1"], b"");
-    for (more, code) in [(&[][..], 2), (&["--skip-invalid"], 0)] {
-        let output =
-            server.client(&[&["import", "-o", "json", "--from-redis", &url], more].concat(), b"");
+    for (extra_arguments, code) in [(&[][..], 2), (&["--skip-invalid"], 0)] {
+        let output = server.client(
+            &[&["import", "-o", "json", "--from-redis", &url], extra_arguments].concat(),
+            b"",
+        );
         let counts: Value = serde_json::from_str(&expect_exit(&output, code)).expect("JSON");
         assert_eq!(counts, json!({"lines": 2, "entries": 1, "skipped": 1, "expired": 0}));
-        let said = text(&output.stderr);
-        assert!(said.contains("the key \"user:1\" is of type hash"), "{said}");
-        assert_eq!(said.contains("--skip-invalid"), code == 2, "{said}");
-        assert!(said.contains("only database 0 was imported; there are keys in 3 too"), "{said}");
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains("the key \"user:1\" is of type hash"), "{stderr}");
+        assert_eq!(stderr.contains("--skip-invalid"), code == 2, "{stderr}");
+        assert!(
+            stderr.contains("only database 0 was imported; there are keys in 3 too"),
+            "{stderr}"
+        );
     }
     assert_eq!(expect_exit(&server.client(&["get", "visits"], b""), 0), "100");
     server.stop();
@@ -39,12 +44,12 @@ fn keys_of_a_redis_that_are_no_strings_are_skipped_and_named() {
 
 /// A key that "never" expires has a time to live of many years: it stopped the import, without its name.
 #[test]
-fn a_time_to_live_beyond_the_longest_is_the_longest_and_said_so() {
+fn ttl_above_the_maximum_is_capped_with_a_warning() {
     let (server, dir) = server();
     let (_redis, port) = redis(dir.path());
     redis_cli(port, &["SETEX", "remember:1", "999999999", "token"], b"");
     let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"ttl\":999999999}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"2199-01-01T00:00:00Z\"}\n";
-    for (source, stdin, key, named) in [
+    for (source, stdin, key, expected_names) in [
         (
             ["--from-redis", &format!("redis://127.0.0.1:{port}")],
             &b""[..],
@@ -55,10 +60,10 @@ fn a_time_to_live_beyond_the_longest_is_the_longest_and_said_so() {
     ] {
         let output = server.client(&[&["import"], &source[..]].concat(), stdin);
         expect_exit(&output, 0);
-        let said = text(&output.stderr);
+        let stderr = text(&output.stderr);
         assert!(
-            said.contains(named) && said.contains("and got ten years, the longest: "),
-            "{said}"
+            stderr.contains(expected_names) && stderr.contains("and got ten years, the longest: "),
+            "{stderr}"
         );
         let entry: Value =
             serde_json::from_str(&expect_exit(&server.client(&["get", key, "--json"], b""), 0))
@@ -70,12 +75,12 @@ fn a_time_to_live_beyond_the_longest_is_the_longest_and_said_so() {
 
 /// "item 1 has no value" was stored as an empty one, over what was there.
 #[test]
-fn an_etcd_export_that_is_not_whole_is_told() {
+fn incomplete_etcd_export_is_reported() {
     let (server, _dir) = server();
     expect_exit(&server.client(&["put", "a", "kept"], b""), 0);
-    let import = |export: &Value, more: &[&str]| {
+    let import = |export: &Value, extra_arguments: &[&str]| {
         let output = server.client(
-            &[&["import", "--format", "etcd", "-"], more].concat(),
+            &[&["import", "--format", "etcd", "-"], extra_arguments].concat(),
             export.to_string().as_bytes(),
         );
         (output.status.code(), text(&output.stdout), text(&output.stderr))
@@ -86,35 +91,35 @@ fn an_etcd_export_that_is_not_whole_is_told() {
         json!({"header": {"revision": 3}, "kvs": [key("YQ=="), key("Yg==")], "count": 2});
     let many: Vec<_> = (0..2_500).map(|n| key(&STANDARD.encode(format!("k{n}")))).collect();
     for export in [&keys_only, &json!({"header": {}, "kvs": many, "count": 2_500})] {
-        let (code, _, said) = import(export, &[]);
+        let (code, _, stderr) = import(export, &[]);
         assert!(
             code == Some(2)
-                && said.contains("no value: export without --keys-only")
-                && said.contains("0 entries are stored"),
-            "{said}"
+                && stderr.contains("no value: export without --keys-only")
+                && stderr.contains("0 entries are stored"),
+            "{stderr}"
         );
     }
     assert_eq!(expect_exit(&server.client(&["get", "a"], b""), 0), "kept");
-    let (code, done, said) = import(&keys_only, &["--skip-invalid"]);
+    let (code, stdout, stderr) = import(&keys_only, &["--skip-invalid"]);
     assert!(
         code == Some(0)
-            && done == "2 entries stored\n"
-            && said.contains("stores them as empty values"),
-        "{done}{said}"
+            && stdout == "2 entries stored\n"
+            && stderr.contains("stores them as empty values"),
+        "{stdout}{stderr}"
     );
 
     let limited =
         json!({"header": {}, "kvs": [{"key": "YQ==", "value": "MQ=="}], "more": true, "count": 7});
-    let (code, done, said) = import(&limited, &[]);
+    let (code, stdout, stderr) = import(&limited, &[]);
     assert!(
         code == Some(2)
-            && done == "1 entry stored, 6 skipped\n"
-            && said.contains("export without --limit"),
-        "{done}{said}"
+            && stdout == "1 entry stored, 6 skipped\n"
+            && stderr.contains("export without --limit"),
+        "{stdout}{stderr}"
     );
     assert_eq!(import(&limited, &["--skip-invalid"]).0, Some(0));
-    let (code, _, said) = import(&json!({"a": 1}), &[]);
-    assert!(code == Some(2) && said.contains("neither \"header\" nor \"kvs\""), "{said}");
+    let (code, _, stderr) = import(&json!({"a": 1}), &[]);
+    assert!(code == Some(2) && stderr.contains("neither \"header\" nor \"kvs\""), "{stderr}");
     assert_eq!(
         import(&json!({"header": {"revision": 1}}), &[]).1,
         "0 entries stored\n",
@@ -125,7 +130,7 @@ fn an_etcd_export_that_is_not_whole_is_told() {
 
 /// Of an array the last entry alone was stored, and the import had done well.
 #[test]
-fn an_array_is_imported_whole_and_goes_on_where_it_broke_off() {
+fn json_array_is_imported_completely_and_can_be_resumed() {
     let (server, dir) = server();
     let items: Vec<_> = (0..10_001)
         .map(|n| json!({"key": format!("k{n:05}"), "value": format!("]}},\"\\{n}")}))
@@ -148,11 +153,11 @@ fn an_array_is_imported_whole_and_goes_on_where_it_broke_off() {
     std::fs::write(&file, pretty.replace("\"k05000\"", "5000000")).expect("a file");
     let output = server.client(&["import", path], b"");
     expect_exit(&output, 2);
-    let said = text(&output.stderr);
+    let stderr = text(&output.stderr);
     assert!(
-        said.contains("item 5001: the key: it must be a string")
-            && said.contains("5000 entries are stored"),
-        "{said}"
+        stderr.contains("item 5001: the key: it must be a string")
+            && stderr.contains("5000 entries are stored"),
+        "{stderr}"
     );
     std::fs::write(&file, &pretty).expect("a file");
     assert_eq!(
@@ -178,7 +183,7 @@ fn an_array_is_imported_whole_and_goes_on_where_it_broke_off() {
 }
 
 #[test]
-fn exports_of_windows_are_read_in_their_encodings() {
+fn files_with_a_bom_or_in_utf_16_are_imported() {
     let (server, dir) = server();
     let (lines, consul) =
         ("{\"key\":\"é\",\"value\":\"1\"}\r\n", "[{\"key\":\"c\",\"flags\":0,\"value\":\"MQ==\"}]");
@@ -190,10 +195,10 @@ fn exports_of_windows_are_read_in_their_encodings() {
         ("consul", consul),
         ("etcd", etcd),
     ] {
-        let marked = format!("\u{feff}{plain}");
+        let with_bom = format!("\u{feff}{plain}");
         let utf_16 =
             |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
-        for bytes in [marked.clone().into_bytes(), utf_16(&marked), utf_16(plain)] {
+        for bytes in [with_bom.clone().into_bytes(), utf_16(&with_bom), utf_16(plain)] {
             std::fs::write(&file, &bytes).expect("a file");
             for (input, stdin) in [(file.to_str().expect("UTF-8"), &b""[..]), ("-", &bytes[..])] {
                 let output = server.client(&["import", "--format", format, input], stdin);

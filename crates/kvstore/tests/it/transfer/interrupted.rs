@@ -53,13 +53,13 @@ fn state(file: &Path) -> Option<Value> {
 }
 
 #[test]
-fn an_import_goes_on_when_the_server_restarts_in_its_middle() {
+fn import_continues_after_a_server_restart() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let mut server = Server::start(&data, &[]);
     let listen = server.url.trim_start_matches("http://").to_owned();
     let (mut child, mut pipe) = start(&server, &[]);
-    let mut said = BufReader::new(child.stderr.take().expect("a pipe"));
+    let mut stderr = BufReader::new(child.stderr.take().expect("a pipe"));
     pipe.write_all(lines(0..10_000).as_bytes()).expect("a part is read");
     eventually("a first part is stored", || has_key(&server, 4_000));
     server.signal(Signal::KILL);
@@ -68,7 +68,7 @@ fn an_import_goes_on_when_the_server_restarts_in_its_middle() {
     pipe.write_all(lines(10_000..13_000).as_bytes()).expect("a part is read");
     // The client must have met its absence before it is back.
     let mut line = String::new();
-    said.read_line(&mut line).expect("a line");
+    stderr.read_line(&mut line).expect("a line");
     assert!(line.contains("trying again for up to 120 s"), "{line}");
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
@@ -77,14 +77,14 @@ fn an_import_goes_on_when_the_server_restarts_in_its_middle() {
     let output = finish(child, pipe);
     assert_eq!(expect_exit(&output, 0), "30000 entries stored\n");
     line.clear();
-    said.read_line(&mut line).expect("a line");
+    stderr.read_line(&mut line).expect("a line");
     assert_eq!(line, "the server answers again\n");
     assert_each_once(&server, 30_000);
     server.stop();
 }
 
 #[test]
-fn a_server_that_stays_away_ends_the_import_with_what_to_do() {
+fn import_fails_with_a_hint_if_the_server_stays_unavailable() {
     let dir = TempDir::new().expect("a directory");
     let mut server = Server::start(&dir.path().join("data"), &[]);
     let (child, mut pipe) = start(
@@ -99,18 +99,19 @@ fn a_server_that_stays_away_ends_the_import_with_what_to_do() {
     let _ = pipe.write_all(lines(2_000..10_000).as_bytes());
     let output = finish(child, pipe);
     expect_exit(&output, 7);
-    let said = text(&output.stderr);
-    assert!(said.contains("trying again for up to 1 s"), "{said}");
-    assert!(said.contains("; the import stopped, ") && said.contains("--resume"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("trying again for up to 1 s"), "{stderr}");
+    assert!(stderr.contains("; the import stopped, ") && stderr.contains("--resume"), "{stderr}");
 }
 
 #[test]
-fn a_killed_import_is_resumed_without_loss_or_repeat() {
+fn killed_import_resumes_without_loss_or_duplicates() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let (saved, whole) = (dir.path().join("state"), dir.path().join("whole"));
-    let (saved_path, whole_path) = (saved.to_str().expect("UTF-8"), whole.to_str().expect("UTF-8"));
-    std::fs::write(&whole, lines(0..20_000)).expect("a file");
+    let (saved, full_input) = (dir.path().join("state"), dir.path().join("whole"));
+    let (saved_path, full_input_path) =
+        (saved.to_str().expect("UTF-8"), full_input.to_str().expect("UTF-8"));
+    std::fs::write(&full_input, lines(0..20_000)).expect("a file");
 
     let (mut child, mut pipe) = start(&server, &["--state", saved_path]);
     pipe.write_all(lines(0..10_000).as_bytes()).expect("a part is read");
@@ -124,18 +125,22 @@ fn a_killed_import_is_resumed_without_loss_or_repeat() {
     child.wait().expect("it ended");
 
     // The same bytes, from a file this time.
-    let output = server.client(&["import", whole_path, "--resume", "--state", saved_path], b"");
+    let output =
+        server.client(&["import", full_input_path, "--resume", "--state", saved_path], b"");
     assert_eq!(expect_exit(&output, 0), "20000 entries stored\n");
     assert!(text(&output.stderr).contains("going on after line "), "{}", text(&output.stderr));
     assert!(!saved.exists(), "the state of a complete import is left behind");
     assert_each_once(&server, 20_000);
     // Without a state an import begins at the beginning.
-    expect_exit(&server.client(&["import", whole_path, "--resume", "--state", saved_path], b""), 0);
+    expect_exit(
+        &server.client(&["import", full_input_path, "--resume", "--state", saved_path], b""),
+        0,
+    );
     server.stop();
 }
 
 #[test]
-fn a_state_counts_for_its_own_input_and_its_own_server() {
+fn resume_requires_the_same_input_and_server() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let (saved, input) = (dir.path().join("state"), dir.path().join("input"));
@@ -176,7 +181,7 @@ fn a_state_counts_for_its_own_input_and_its_own_server() {
 }
 
 #[test]
-fn a_signal_ends_an_import_and_says_how_to_go_on() {
+fn interrupted_import_explains_how_to_resume() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let saved = dir.path().join("state");

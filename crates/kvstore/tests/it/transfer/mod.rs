@@ -1,13 +1,13 @@
 //! `kvstore import` and `kvstore export`.
 
+mod csv_files;
 mod export;
 mod import;
-mod import_faults;
+mod import_ambiguity;
+mod import_errors;
 pub(crate) mod import_foreign;
 mod import_formats;
-mod import_forms;
 mod import_losses;
+mod import_resume;
 mod interrupted;
-mod resumed;
 mod spreadsheet;
-mod tables;

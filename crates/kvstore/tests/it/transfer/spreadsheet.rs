@@ -9,11 +9,11 @@ use tempfile::TempDir;
 
 use crate::{
     support::running::{Server, expect_exit, run, text},
-    transfer::tables::take_entries,
+    transfer::csv_files::take_entries,
 };
 
 /// A name, the options of the export, and the delimiter and language of the spreadsheet.
-const FORMS: [(&str, &[&str], u8, &str); 4] = [
+const VARIANTS: [(&str, &[&str], u8, &str); 4] = [
     ("values-en", &[], b',', "en-US"),
     ("values-de", &["--delimiter", ";"], b';', "de-DE"),
     ("columns-en", &["--columns", "--bom"], b',', "en-US"),
@@ -33,15 +33,16 @@ fn export(server: &Server, options: &[&str]) -> String {
 }
 
 #[test]
-fn what_libreoffice_saved_gives_the_same_entries() {
+fn csv_saved_by_libreoffice_imports_as_the_same_entries() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    for (name, options, ..) in FORMS {
+    for (name, options, ..) in VARIANTS {
         import(&server, "entries.ndjson");
-        let kept = text(&fs::read(fixture(&format!("{name}.exported.csv"))).expect("a fixture"));
+        let recorded =
+            text(&fs::read(fixture(&format!("{name}.exported.csv"))).expect("a fixture"));
         assert_eq!(
             export(&server, options),
-            kept,
+            recorded,
             "the export has changed: run `make test-spreadsheet`"
         );
         let mut expected = take_entries(&server);
@@ -65,9 +66,9 @@ fn libreoffice_opens_adds_up_and_saves_each_form() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     import(&server, "entries.ndjson");
-    for (name, options, delimiter, language) in FORMS {
-        let resaved = |table: &str| {
-            fs::write(dir.path().join("table.csv"), table).expect("a file");
+    for (name, options, delimiter, language) in VARIANTS {
+        let resaved = |csv: &str| {
+            fs::write(dir.path().join("table.csv"), csv).expect("a file");
             let mut office = Command::new("soffice");
             office
                 .current_dir(dir.path())
@@ -90,17 +91,17 @@ fn libreoffice_opens_adds_up_and_saves_each_form() {
             expect_exit(&run(office, b""), 0);
             text(&fs::read(dir.path().join("saved/table.csv")).expect("LibreOffice saved it"))
         };
-        let table = export(&server, options);
-        fs::write(fixture(&format!("{name}.saved.csv")), resaved(&table)).expect("a file");
-        fs::write(fixture(&format!("{name}.exported.csv")), table).expect("a file");
+        let csv = export(&server, options);
+        fs::write(fixture(&format!("{name}.saved.csv")), resaved(&csv)).expect("a file");
+        fs::write(fixture(&format!("{name}.exported.csv")), csv).expect("a file");
         // 12.5, -5 and -40.10 in the column `total`; -5, 12.5 and -7.25 in the column `value`.
         let (prefix, column, sum) = if options.contains(&"--columns") {
             ("order:", 'C', "-32.6")
         } else {
             ("json:0", 'B', "0.25")
         };
-        let table = export(&server, &[options, &["--prefix", prefix]].concat());
-        let saved = resaved(&format!("{table}={column}2+{column}3+{column}4\r\n"));
+        let csv = export(&server, &[options, &["--prefix", prefix]].concat());
+        let saved = resaved(&format!("{csv}={column}2+{column}3+{column}4\r\n"));
         let first = saved.lines().last().and_then(|row| row.split(char::from(delimiter)).next());
         assert_eq!(
             first,

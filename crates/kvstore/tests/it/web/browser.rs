@@ -18,30 +18,30 @@ use crate::{
 
 /// Asserts that the pages opened so far complained of nothing and asked this server only.
 #[track_caller]
-fn expect_quiet(browser: &Browser, server: &Server, what: &str) {
-    let complaints = browser.complaints();
-    assert!(complaints.is_empty(), "{what}: the console says {complaints:#?}");
+fn assert_no_errors_or_external_requests(browser: &Browser, server: &Server, page: &str) {
+    let console_errors = browser.console_errors();
+    assert!(console_errors.is_empty(), "{page}: the console says {console_errors:#?}");
     let requests = browser.requests();
     // The browser's own first page is there before ours.
-    let own = |url: &String| {
+    let is_local = |url: &String| {
         [&*server.url, "data:", "blob:", "chrome:", "about:"]
             .iter()
             .any(|start| url.starts_with(start))
     };
     assert!(
         requests.iter().filter(|url| url.starts_with(&server.url)).count() >= 3,
-        "{what}: only {requests:?} were asked for"
+        "{page}: only {requests:?} were asked for"
     );
-    let foreign: Vec<_> = requests.into_iter().filter(|url| !own(url)).collect();
-    assert!(foreign.is_empty(), "{what} asked {foreign:?}");
+    let external: Vec<_> = requests.into_iter().filter(|url| !is_local(url)).collect();
+    assert!(external.is_empty(), "{page} asked {external:?}");
 }
 
 /// Runs code that a page offers to copy, as if the clients were installed; gives what it prints.
 pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
-    let folder = tempfile::tempdir().expect("a folder");
-    let scope = folder.path().join("node_modules/@kvstore");
+    let dir = tempfile::tempdir().expect("a folder");
+    let scope = dir.path().join("node_modules/@kvstore");
     std::fs::create_dir_all(&scope).expect("a folder");
-    std::os::unix::fs::symlink(libraries::folder("js"), scope.join("client")).expect("a link");
+    std::os::unix::fs::symlink(libraries::client_path("js"), scope.join("client")).expect("a link");
     let (program, arguments) = match language {
         "javascript" => ("node".into(), &["--input-type=module", "--eval"][..]),
         "python" => (libraries::python_environment().join("bin/python"), &["-Bc"][..]),
@@ -51,9 +51,9 @@ pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
     command
         .args(arguments)
         .arg(code)
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .env("KVSTORE_TOKEN", token)
-        .env("PYTHONPATH", libraries::folder("python"));
+        .env("PYTHONPATH", libraries::client_path("python"));
     expect_exit(&run(command, b""), 0)
 }
 
@@ -72,10 +72,10 @@ fn try_out(
         browser.click(&format!("{block} .try-out__btn"));
     }
     for (name, value) in fields {
-        browser.paste_in(&format!("{block} tr[data-param-name='{name}'] input"), value);
+        browser.paste_into(&format!("{block} tr[data-param-name='{name}'] input"), value);
     }
     if let Some(body) = body {
-        browser.paste_in(&format!("{block} textarea.body-param__text"), body);
+        browser.paste_into(&format!("{block} textarea.body-param__text"), body);
     }
     browser.run(&format!("document.querySelector('{block} .btn-clear')?.click()"));
     browser.click(&format!("{block} .execute"));
@@ -87,7 +87,7 @@ fn try_out(
     status.as_str().expect("a status").split_whitespace().next().expect("a status").to_owned()
 }
 
-fn answer_body(browser: &Browser, operation: &str) -> String {
+fn response_body(browser: &Browser, operation: &str) -> String {
     let text = format!(
         "return document.querySelector('#operations-values-{operation} .live-responses-table .highlight-code').innerText"
     );
@@ -95,9 +95,9 @@ fn answer_body(browser: &Browser, operation: &str) -> String {
 }
 
 #[test]
-fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_typed_in() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/docs/", server.url));
     browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
@@ -115,19 +115,19 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
         operations,
         "an operation each, and no GET again as HEAD"
     );
-    browser.picture("swagger");
+    browser.screenshot("swagger");
 
     assert_eq!(
         try_out(&browser, "put_value", &[("key", "a/b")], Some("{\"value\": \"1\"}")),
         "401",
         "without a token"
     );
-    let complaints = browser.complaints();
-    assert!(complaints.iter().all(|line| line.contains("401")), "{complaints:?}");
+    let console_errors = browser.console_errors();
+    assert!(console_errors.iter().all(|line| line.contains("401")), "{console_errors:?}");
     browser.run("scrollTo(0, 0)");
     browser.click(".auth-wrapper .authorize");
-    browser.type_in(".auth-container input", "s3cret");
-    browser.picture("swagger-authorize");
+    browser.type_into(".auth-container input", "s3cret");
+    browser.screenshot("swagger-authorize");
     browser.click(".auth-btn-wrapper .authorize");
     browser.click(".auth-btn-wrapper .btn-done");
 
@@ -141,7 +141,7 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
             "PUT {key}"
         );
         assert_eq!(try_out(&browser, "read_value", &[("key", key)], None), "200", "GET {key}");
-        let shown = answer_body(&browser, "read_value");
+        let shown = response_body(&browser, "read_value");
         assert!(
             shown.contains(&format!("\"key\": \"{key}\"")) && shown.contains(value),
             "{key}: {shown}"
@@ -151,19 +151,19 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
         assert_eq!(expect_exit(&run(get, b""), 0), value, "what the page stored under {key}");
     }
     browser.run("document.querySelector('#operations-values-put_value').scrollIntoView()");
-    browser.picture("swagger-try-it-out");
-    expect_quiet(&browser, &server, "Swagger UI");
-    browser.prefer("dark");
+    browser.screenshot("swagger-try-it-out");
+    assert_no_errors_or_external_requests(&browser, &server, "Swagger UI");
+    browser.set_color_scheme("dark");
     browser.run("scrollTo(0, 0)");
-    browser.picture("swagger-dark");
+    browser.screenshot("swagger-dark");
     drop(browser);
     server.stop();
 }
 
 #[test]
 fn redoc_and_the_landing_page_render() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/redoc/", server.url));
     browser.wait(
@@ -174,32 +174,30 @@ fn redoc_and_the_landing_page_render() {
         "the search of ReDoc",
         "document.querySelector('input[type=text], input[type=search]') !== null",
     );
-    browser.type_in("input[type=text], input[type=search]", "expiry");
+    browser.type_into("input[type=text], input[type=search]", "expiry");
     browser.wait(
         "an answer of the search, which runs in a worker",
         "document.querySelector('[data-role=\"search:results\"] li') !== null",
     );
-    browser.picture("redoc-search");
+    browser.screenshot("redoc-search");
     browser.run("document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]').scrollIntoView()");
-    browser.picture("redoc");
+    browser.screenshot("redoc");
     assert_eq!(
         browser.run("return document.querySelector('.operation-type.head')"),
         Value::Null,
         "no GET again as HEAD"
     );
-    browser.prefer("dark");
-    let colours = "[getComputedStyle(document.body).backgroundColor, getComputedStyle(document.querySelector('.redoc-wrap')).color]";
+    browser.set_color_scheme("dark");
+    let colors = "[getComputedStyle(document.body).backgroundColor, getComputedStyle(document.querySelector('.redoc-wrap')).color]";
     browser.wait(
         "light text on a dark page",
-        &format!("{colours}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"),
+        &format!("{colors}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"),
     );
-    browser.picture("redoc-dark");
-    expect_quiet(&browser, &server, "ReDoc");
-    browser.prefer("light");
-    browser.wait(
-        "a light page",
-        &format!("{colours}.join() === 'rgb(255, 255, 255),rgb(22, 32, 31)'"),
-    );
+    browser.screenshot("redoc-dark");
+    assert_no_errors_or_external_requests(&browser, &server, "ReDoc");
+    browser.set_color_scheme("light");
+    browser
+        .wait("a light page", &format!("{colors}.join() === 'rgb(255, 255, 255),rgb(22, 32, 31)'"));
 
     browser.click(".bar .home");
     browser.wait("the landing page", "document.getElementById('choices')?.hidden === false");
@@ -209,16 +207,16 @@ fn redoc_and_the_landing_page_render() {
         command.starts_with(&format!("curl -X PUT {}/kv-store/v1/kv/hello/", server.url)),
         "{command}"
     );
-    let said = run_example("curl", command, "");
+    let output = run_example("curl", command, "");
     assert_eq!(
-        said.matches("\"value\":\"world\"").count(),
+        output.matches("\"value\":\"world\"").count(),
         2,
-        "what is to copy stores and reads: {said}"
+        "what is to copy stores and reads: {output}"
     );
     assert_eq!(browser.run("return document.querySelector('h1').innerText"), "kvstore");
-    browser.picture("landing");
-    browser.prefer("dark");
-    browser.picture("landing-dark");
+    browser.screenshot("landing");
+    browser.set_color_scheme("dark");
+    browser.screenshot("landing-dark");
     browser.resize(400, 900);
     assert_eq!(
         browser.run("return document.documentElement.scrollWidth <= innerWidth"),
@@ -230,16 +228,16 @@ fn redoc_and_the_landing_page_render() {
         true,
         "it is cut"
     );
-    browser.picture("landing-narrow");
-    expect_quiet(&browser, &server, "the landing page");
+    browser.screenshot("landing-narrow");
+    assert_no_errors_or_external_requests(&browser, &server, "the landing page");
     drop(browser);
     server.stop();
 }
 
 #[test]
-fn the_examples_and_recipes_of_the_landing_page_run() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+fn landing_page_examples_and_recipes_run() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&server.url);
     for (button, language, printed) in
@@ -248,8 +246,8 @@ fn the_examples_and_recipes_of_the_landing_page_run() {
         browser.click(&format!(".languages button:nth-child({button})"));
         let code =
             browser.run("return document.querySelector('.example:not([hidden]) pre').innerText");
-        let said = run_example(language, code.as_str().expect("code"), "s3cret");
-        assert!(said.contains(printed) && !said.contains("problem"), "{language}: {said}");
+        let output = run_example(language, code.as_str().expect("code"), "s3cret");
+        assert!(output.contains(printed) && !output.contains("problem"), "{language}: {output}");
     }
     let code =
         browser.run("return [...document.querySelectorAll('#javascript, .recipes code')].map((code) => code.textContent).join('\\n')");
@@ -263,7 +261,7 @@ fn the_examples_and_recipes_of_the_landing_page_run() {
 }
 
 /// Serves an empty page from a port of its own, for as long as the process runs; gives its URL.
-fn another_site() -> String {
+fn serve_other_origin() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
     std::thread::spawn(move || {
@@ -283,9 +281,9 @@ fn another_site() -> String {
 }
 
 #[test]
-fn a_page_of_another_port_cannot_write() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn cross_origin_page_cannot_write() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     let batch = |key| {
         let body = format!("{{\"items\":[{{\"key\":\"{key}\",\"value\":\"x\"}}]}}");
@@ -295,7 +293,7 @@ fn a_page_of_another_port_cannot_write() {
             .run(&format!("window.sent = false; fetch('{}/kv-store/v1/kv/batch/', {options}).then(() => window.sent = true)", server.url));
         browser.wait("an answer", "window.sent");
     };
-    browser.open(&another_site());
+    browser.open(&serve_other_origin());
     batch("forged");
     browser.run(&format!(
         "document.body.innerHTML = `<form method=post enctype=text/plain action='{}/kv-store/v1/kv/batch/'>

@@ -8,21 +8,24 @@ use crate::{
         chromium::Browser,
         running::{Server, expect_exit, kvstore},
     },
-    web::data_browser::{click_line, drop_file, expect_quiet, line, open, transfer, wait_for},
+    web::data_browser::{
+        assert_no_errors_or_external_requests, click_row, drop_file, open, row_link, transfer,
+        wait_for,
+    },
 };
 
-fn shows(browser: &Browser, value: &str) {
+fn wait_for_value(browser: &Browser, value: &str) {
     browser.wait(value, &format!("document.getElementById('text')?.value === {}", json!(value)));
 }
 
 #[test]
-fn values_are_made_looked_at_changed_and_deleted() {
-    let folder = tempfile::tempdir().expect("a folder");
-    tour(Server::start(folder.path(), &[]), true);
+fn values_are_created_viewed_edited_and_deleted() {
+    let dir = tempfile::tempdir().expect("a folder");
+    exercise_value_editor(Server::start(dir.path(), &[]), true);
 }
 
 #[test]
-fn the_same_over_postgres() {
+fn values_are_created_viewed_edited_and_deleted_on_postgres() {
     let postgres = Postgres::shared().expect("a cluster");
     let database = postgres.database().expect("a database");
     let command = kvstore(&[
@@ -34,10 +37,10 @@ fn the_same_over_postgres() {
         "--listen",
         "127.0.0.1:0",
     ]);
-    tour(Server::start_command(command), false);
+    exercise_value_editor(Server::start_command(command), false);
 }
 
-fn tour(server: Server, has_feed: bool) {
+fn exercise_value_editor(server: Server, has_feed: bool) {
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     let browser = Browser::start();
     open(&browser, &server);
@@ -48,19 +51,19 @@ fn tour(server: Server, has_feed: bool) {
         "without a feed there is a button"
     );
     browser.click("#new");
-    browser.type_in("#key", "docs/ada");
-    browser.paste_in("#text", r#"{"born": 1815.0, "big": 12345678901234567890}"#);
-    browser.type_in("#ttl", "2 hours");
+    browser.type_into("#key", "docs/ada");
+    browser.paste_into("#text", r#"{"born": 1815.0, "big": 12345678901234567890}"#);
+    browser.type_into("#ttl", "2 hours");
     browser.click("#save");
-    shows(&browser, "{\n  \"born\": 1815.0,\n  \"big\": 12345678901234567890\n}");
+    wait_for_value(&browser, "{\n  \"born\": 1815.0,\n  \"big\": 12345678901234567890\n}");
     wait_for(&browser, "expires in 1 hour");
 
     // A mistake stands there until it is mended.
-    browser.paste_in("#text", "{\n  \"born\": 1.10,\n  \"big\" 2\n}");
+    browser.paste_into("#text", "{\n  \"born\": 1.10,\n  \"big\" 2\n}");
     wait_for(&browser, "Line 3, column 9: expected \":\" after the name");
     browser.click("#save");
-    browser.paste_in("#text", "{\n  \"born\": 1.10,\n  \"big\": 12345678901234567891\n}");
-    browser.picture("data-edit");
+    browser.paste_into("#text", "{\n  \"born\": 1.10,\n  \"big\": 12345678901234567891\n}");
+    browser.screenshot("data-edit");
     browser.click("#save");
     wait_for(&browser, "version 2");
     assert_eq!(
@@ -70,27 +73,27 @@ fn tour(server: Server, has_feed: bool) {
     );
     wait_for(&browser, "expires in 1 hour");
 
-    browser.paste_in("#text", "[1]");
+    browser.paste_into("#text", "[1]");
     // Somebody else is faster.
     expect_exit(&server.client(&["put", "docs/ada", "theirs"], b""), 0);
     browser.click("#save");
     browser.wait("both values", "document.getElementById('theirs')?.value === 'theirs' && document.getElementById('mine').value === '[1]'");
-    browser.picture("data-conflict");
+    browser.screenshot("data-conflict");
     browser.click("#conflict button[value=mine]");
     wait_for(&browser, "version 4");
     assert_eq!(get("docs/ada"), "[1]");
 
     browser.click("#key-menu summary");
     browser.click("#rename");
-    browser.type_in("#answer", "docs/lovelace");
+    browser.type_into("#answer", "docs/lovelace");
     browser.click("#ask-ok");
     browser.wait(
         "the new name",
         "document.getElementById('value-title')?.textContent === 'docs/lovelace'",
     );
     expect_exit(&server.client(&["get", "docs/ada"], b""), 1);
-    click_line(&browser, "docs/");
-    click_line(&browser, "lovelace");
+    click_row(&browser, "docs/");
+    click_row(&browser, "lovelace");
     browser.wait(
         "its preview and count",
         "document.querySelector('.key .preview')?.innerText === '[1]' && total.innerText.trim() === '1 key'",
@@ -101,53 +104,57 @@ fn tour(server: Server, has_feed: bool) {
     browser.click("#ask-ok");
     wait_for(&browser, "No keys here yet");
     expect_exit(&server.client(&["get", "docs/lovelace"], b""), 1);
-    expect_quiet(&browser, &server, if has_feed { "412" } else { "status of" });
+    assert_no_errors_or_external_requests(
+        &browser,
+        &server,
+        if has_feed { "412" } else { "status of" },
+    );
     drop(browser);
     server.stop();
 }
 
 #[test]
-fn what_others_change_is_shown_as_it_happens() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn changes_by_other_clients_are_shown_live() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let put = |key: &str, value: &str| expect_exit(&server.client(&["put", key, value], b""), 0);
     put("orders/1", "first");
     let browser = Browser::start();
     open(&browser, &server);
-    click_line(&browser, "orders/");
-    click_line(&browser, "1");
-    shows(&browser, "first");
+    click_row(&browser, "orders/");
+    click_row(&browser, "1");
+    wait_for_value(&browser, "first");
     put("orders/1", "second");
-    shows(&browser, "second");
+    wait_for_value(&browser, "second");
     put("orders/2", "another");
-    browser.wait("its line", &format!("{} !== undefined", line("2")));
-    browser.picture("data-changes");
+    browser.wait("its line", &format!("{} !== undefined", row_link("2")));
+    browser.screenshot("data-changes");
     // What somebody types stays.
-    browser.type_in("#text", "mine");
+    browser.type_into("#text", "mine");
     put("orders/1", "third");
     put("orders/3", "later");
-    browser.wait("its line", &format!("{} !== undefined", line("3")));
-    shows(&browser, "mine");
+    browser.wait("its line", &format!("{} !== undefined", row_link("3")));
+    wait_for_value(&browser, "mine");
     browser.click("#cancel");
-    shows(&browser, "third");
+    wait_for_value(&browser, "third");
     expect_exit(&server.client(&["delete", "orders/1"], b""), 0);
     wait_for(&browser, "There is no such key any more.");
-    browser.wait("no line", &format!("{} === undefined", line("1")));
-    expect_quiet(&browser, &server, "");
+    browser.wait("no line", &format!("{} === undefined", row_link("1")));
+    assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
 }
 
 fn import(browser: &Browser, name: &str, text: &str) {
-    transfer::offer(browser, name, text);
-    transfer::confirm(browser, "1 entry");
+    transfer::open_import_dialog(browser, name, text);
+    transfer::confirm_import(browser, "1 entry");
 }
 
 /// Numbers came in with the digits that JavaScript has, Windows' line breaks were changed, and what was not saved was gone.
 #[test]
-fn importing_and_editing_change_nothing_but_what_was_meant() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn import_and_edit_preserve_digits_line_endings_and_unsaved_text() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     expect_exit(&server.client(&["put", "lines", "a\r\nb"], b""), 0);
     let browser = Browser::start();
@@ -170,9 +177,9 @@ fn importing_and_editing_change_nothing_but_what_was_meant() {
     wait_for(&browser, "in a map");
     assert_eq!(get("in a map"), document);
     import(&browser, "people.csv", "id,name,postcode\r\n7,\"Lovelace, Ada\",01234\r\n");
-    browser.wait("the row", &format!("{} !== undefined", line("7")));
+    browser.wait("the row", &format!("{} !== undefined", row_link("7")));
     assert_eq!(get("7"), r#"{"name":"Lovelace, Ada","postcode":"01234"}"#);
-    transfer::offer(
+    transfer::open_import_dialog(
         &browser,
         "type.ndjson",
         "{\"key\":\"x\",\"value\":\"1\"}\n\n{\"key\":\"y\",\"value\":\"1\",\"content_type\":\"png\"}\n",
@@ -181,32 +188,32 @@ fn importing_and_editing_change_nothing_but_what_was_meant() {
     wait_for(&browser, "Line 3/content_type");
     wait_for(&browser, "Nothing is stored.");
 
-    click_line(&browser, "lines");
-    shows(&browser, "a\nb");
-    browser.type_in("#text", "a\nc");
+    click_row(&browser, "lines");
+    wait_for_value(&browser, "a\nb");
+    browser.type_into("#text", "a\nc");
     browser.click("#save");
     wait_for(&browser, "version 2");
     assert_eq!(get("lines"), "a\r\nc");
-    browser.type_in("#text", "not saved");
-    click_line(&browser, "digits");
+    browser.type_into("#text", "not saved");
+    click_row(&browser, "digits");
     wait_for(&browser, "Leave without saving?");
     browser.click("#ask button[value=cancel]");
-    shows(&browser, "not saved");
-    click_line(&browser, "digits");
+    wait_for_value(&browser, "not saved");
+    click_row(&browser, "digits");
     browser.click("#ask-ok");
     wait_for(&browser, "version 1");
     drop_file(&browser, "#value", "other.txt", "from a file");
     browser.click("#ask-ok");
-    shows(&browser, "from a file");
+    wait_for_value(&browser, "from a file");
     assert_eq!(get("digits"), "from a file");
     drop(browser);
     server.stop();
 }
 
 #[test]
-fn nothing_stored_becomes_markup_and_a_picture_is_shown() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn stored_markup_is_not_executed_and_images_are_shown() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let script = "<img src=x onerror='window.ran = true'><script>window.ran = true</script>";
     expect_exit(&server.client(&["put", script, script], b""), 0);
     // A GIF of one pixel.
@@ -218,10 +225,10 @@ fn nothing_stored_becomes_markup_and_a_picture_is_shown() {
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#d=", server.url));
     for name in [script, "page"] {
-        click_line(&browser, name);
+        click_row(&browser, name);
         browser.wait("the text", "document.getElementById('text')?.value.includes('window.ran')");
     }
-    click_line(&browser, "pixel");
+    click_row(&browser, "pixel");
     browser.wait("the picture", "document.querySelector('#value img')?.naturalWidth === 1");
     assert_eq!(
         browser.run("return window.ran === undefined"),

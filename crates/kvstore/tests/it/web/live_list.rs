@@ -19,11 +19,11 @@ use crate::{
 const WRITERS: usize = 4;
 const KILLS: usize = 3;
 /// Acknowledged writes from the death of a leader to its restart, at least.
-const WRITES_WITHOUT: u64 = 20;
+const WRITES_PER_OUTAGE: u64 = 20;
 
 /// HAProxy gives each of three streams to another node, so that one of them ends with each leader. `seen` keeps the order of the first
 /// time: a change may come again. A stream that a proxy refused is one that browsers give up.
-const FOLLOW: &str = "
+const WATCH_SCRIPT: &str = "
     window.streams = [0, 1, 2].map(() => ({ opened: 0, seen: new Map() }));
     fetch('/kv-store/v1/changes/').then((answer) => answer.json()).then(({ next_cursor }) => {
       const follow = (stream, from) => {
@@ -44,7 +44,7 @@ async fn write(
     writer: usize,
     example: &Example,
     stop: CancellationToken,
-    done: watch::Sender<u64>,
+    completed: watch::Sender<u64>,
 ) -> Vec<(u64, String)> {
     let proxy = example.client(0);
     let mut acknowledged = Vec::new();
@@ -64,17 +64,17 @@ async fn write(
             }
         };
         acknowledged.push((put.entry.revision.0, name));
-        done.send_modify(|done| *done += 1);
+        completed.send_modify(|completed| *completed += 1);
     }
     acknowledged
 }
 
-fn kill_leaders(example: &Example, done: &watch::Receiver<u64>) {
+fn kill_leaders(example: &Example, completed: &watch::Receiver<u64>) {
     for _ in 0..KILLS {
         let leader = example.leader();
         example.signal(&leader, Signal::KILL);
-        let before = *done.borrow();
-        eventually("the others take writes", || *done.borrow() >= before + WRITES_WITHOUT);
+        let before = *completed.borrow();
+        eventually("the others take writes", || *completed.borrow() >= before + WRITES_PER_OUTAGE);
         let output = example.run(&["restart", &leader]);
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     }
@@ -85,16 +85,16 @@ async fn a_tab_sees_every_write_in_order_while_leaders_are_killed() {
     let example = std::sync::Arc::new(Example::up("cluster"));
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", example.url(0)));
-    browser.run(FOLLOW);
+    browser.run(WATCH_SCRIPT);
     browser.wait("the streams", "streams.every(({ opened }) => opened > 0)");
 
-    let (stop, (count, done)) = (CancellationToken::new(), watch::channel(0));
+    let (stop, (count, completed)) = (CancellationToken::new(), watch::channel(0));
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         let (example, stop, count) = (example.clone(), stop.clone(), count.clone());
         writers.spawn(async move { write(writer, &example, stop, count).await });
     }
-    tokio::task::block_in_place(|| kill_leaders(&example, &done));
+    tokio::task::block_in_place(|| kill_leaders(&example, &completed));
     stop.cancel();
     let mut written = writers.join_all().await.concat();
     written.sort();
@@ -110,11 +110,11 @@ async fn a_tab_sees_every_write_in_order_while_leaders_are_killed() {
             .expect("a list")
             .iter()
             .map(|change| (change[1].as_u64(), change[0].as_str()));
-        let wrong = seen
+        let mismatch = seen
             .zip(&written)
             .find(|(seen, (revision, key))| *seen != (Some(*revision), Some(key.as_str())));
         assert_eq!(
-            wrong, None,
+            mismatch, None,
             "stream {stream}: the first change that differs from what was written"
         );
     }

@@ -8,12 +8,12 @@ use crate::support::{
 
 const ROWS: &str = "[...document.querySelectorAll('#nodes-list tr')]";
 
-fn fits(browser: &Browser) -> bool {
+fn fits_viewport(browser: &Browser) -> bool {
     browser.run("return document.documentElement.scrollWidth <= innerWidth") == true
 }
 
 #[test]
-fn a_lost_node_stands_out_with_the_command_that_replaces_it() {
+fn lost_node_is_highlighted_with_a_working_replace_command() {
     let nodes = Nodes::new(4);
     let mut running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
     eventually("the cluster is made", || {
@@ -40,18 +40,18 @@ fn a_lost_node_stands_out_with_the_command_that_replaces_it() {
         )),
         1
     );
-    browser.picture("nodes");
+    browser.screenshot("nodes");
 
     let lost = nodes.address(2);
     drop(running.remove(2));
     browser.wait("the lost node", &format!("{ROWS}.some((row) => row.classList.contains('lost') && row.innerText.includes({lost:?}))"));
     browser.wait("the command", "document.querySelector('#nodes-lost code') !== null");
-    browser.picture("nodes-lost");
-    browser.prefer("dark");
-    browser.picture("nodes-lost-dark");
+    browser.screenshot("nodes-lost");
+    browser.set_color_scheme("dark");
+    browser.screenshot("nodes-lost-dark");
     browser.resize(400, 900);
-    assert!(fits(&browser), "it fits on a telephone");
-    browser.picture("nodes-lost-narrow");
+    assert!(fits_viewport(&browser), "it fits on a telephone");
+    browser.screenshot("nodes-lost-narrow");
 
     // The command does what the page says.
     let new = nodes.start(3, &[0, 1, 3]);
@@ -72,13 +72,13 @@ fn a_lost_node_stands_out_with_the_command_that_replaces_it() {
         serde_json::Value::Null,
         "nobody could take a node in"
     );
-    browser.picture("nodes-majority");
+    browser.screenshot("nodes-majority");
 }
 
 #[test]
-fn a_single_node_has_no_page_of_nodes() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn single_node_has_no_nodes_page() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", server.url));
     browser.wait("its health", "document.getElementById('health').innerText.startsWith('healthy')");

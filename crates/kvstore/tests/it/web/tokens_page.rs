@@ -9,25 +9,25 @@ use crate::{
 };
 
 #[test]
-fn a_token_is_made_shown_once_and_revoked() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+fn token_is_created_shown_once_and_revoked() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#tokens", server.url));
     browser.wait("the question", "document.querySelector('#token') !== null");
-    browser.type_in("#token", "s3cret");
+    browser.type_into("#token", "s3cret");
     browser.click("#login button");
     browser.wait("the link", "!document.querySelector('#tokens-link').hidden");
     browser.wait("the button", "document.querySelector('#create-token') !== null");
     browser.click("#create-token");
     browser.wait("the form", "document.querySelector('#token-name') !== null");
-    browser.type_in("#token-name", "web-reader");
+    browser.type_into("#token-name", "web-reader");
     browser.click("#add-grant");
-    browser.type_in("#token-prefixes-1", "web:");
-    browser.picture("token-form");
+    browser.type_into("#token-prefixes-1", "web:");
+    browser.screenshot("token-form");
     browser.click("#new-token .filled");
     browser.wait("the token", "document.querySelector('#made-token') !== null");
-    browser.picture("token-made");
+    browser.screenshot("token-made");
     let token = browser.run("return document.querySelector('#made-token').textContent");
     let put = |key: &str| {
         let mut command = kvstore(&["put", key, "1"]);
@@ -41,7 +41,7 @@ fn a_token_is_made_shown_once_and_revoked() {
 
     browser.click("dialog .filled");
     browser.wait("its line", "document.querySelector('#tokens tr')?.innerText.match(/read on all keys\\s+write on web:/)");
-    browser.picture("tokens");
+    browser.screenshot("tokens");
     assert!(
         !browser
             .run("return document.body.innerHTML")
@@ -53,7 +53,7 @@ fn a_token_is_made_shown_once_and_revoked() {
     assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true);
     let lines = "const name = new Range(); name.selectNodeContents(document.querySelector('#tokens th')); return name.getClientRects().length";
     assert_eq!(browser.run(lines), 1, "the name is not broken");
-    browser.picture("tokens-narrow");
+    browser.screenshot("tokens-narrow");
     browser.click("#tokens button");
     browser.wait("the question", "document.querySelector('#ask-ok') !== null");
     browser.click("#ask-ok");

@@ -26,7 +26,7 @@ fn batch(items: Vec<Item>) -> WriteBatch {
     WriteBatch::new(items, None).expect("a batch")
 }
 
-fn stored(revision: u64, expires_at: Option<Timestamp>) -> Stored {
+fn stored(revision: u64, expires_at: Option<Timestamp>) -> StoredRow {
     let at = Timestamp::from_micros(5);
     let header = Header {
         version: 3,
@@ -36,14 +36,14 @@ fn stored(revision: u64, expires_at: Option<Timestamp>) -> Stored {
         expires_at,
         value_len: 1,
     };
-    Stored { header, is_tombstone: false }
+    StoredRow { header, is_tombstone: false }
 }
 
-fn snapshot(rows: &[(&str, Stored)], members: u64) -> Snapshot {
+fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> Snapshot {
     let rows = rows.iter().map(|(name, stored)| (key(name), *stored)).collect();
-    let revisions = (101..=100 + members).map(Revision).collect();
+    let revisions = (101..=100 + batch_count).map(Revision).collect();
     Snapshot {
-        now: Now { at: NOW, saved: NOW },
+        now: ClockReading { at: NOW, saved: NOW },
         rows,
         values: HashMap::new(),
         records: HashMap::new(),
@@ -53,8 +53,8 @@ fn snapshot(rows: &[(&str, Stored)], members: u64) -> Snapshot {
     }
 }
 
-fn written(plan: &Plan<'_>) -> Vec<(String, Option<u64>, u64, u64)> {
-    let shown = |row: FinalRow<'_>| {
+fn written(plan: &CommitPlan<'_>) -> Vec<(String, Option<u64>, u64, u64)> {
+    let summarize = |row: FinalRow<'_>| {
         (
             row.key.as_str().to_owned(),
             row.value.map(|_| row.header.version),
@@ -62,30 +62,30 @@ fn written(plan: &Plan<'_>) -> Vec<(String, Option<u64>, u64, u64)> {
             row.prior.0,
         )
     };
-    plan.rows().into_iter().map(shown).collect()
+    plan.rows().into_iter().map(summarize).collect()
 }
 
 #[test]
-fn many_writes_of_a_key_are_one_row() {
+fn multiple_writes_to_a_key_produce_one_row() {
     let batches = [batch(vec![put("a")]), batch(vec![put("a")]), batch(vec![put("a")])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[("a", stored(7, None))], 3));
+    let plan = CommitPlan::new(batches.iter(), &snapshot(&[("a", stored(7, None))], 3));
     assert_eq!(written(&plan), [("a".to_owned(), Some(6), 103, 7)]);
     assert_eq!(plan.applied, Some(Revision(103)));
 }
 
 /// A delete of an absent key rests on its absence: were it not written, another node could create the key unseen.
 #[test]
-fn an_absent_key_that_a_batch_rests_on_is_written_as_a_tombstone() {
+fn missing_key_that_batch_depends_on_is_written_as_tombstone() {
     let batches = [batch(vec![put("b"), delete("a")])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[], 1));
+    let plan = CommitPlan::new(batches.iter(), &snapshot(&[], 1));
     assert_eq!(written(&plan), [("a".to_owned(), None, 101, 0), ("b".to_owned(), Some(1), 101, 0)]);
 }
 
 #[test]
-fn what_changes_nothing_writes_nothing() {
+fn no_op_batches_write_nothing() {
     let absent = Item { condition: Some(Condition::Present), ..put("a") };
     let batches = [batch(vec![absent]), batch(vec![delete("b")])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[], 2));
+    let plan = CommitPlan::new(batches.iter(), &snapshot(&[], 2));
     assert!(plan.is_empty());
     assert!(
         matches!(&plan.outcomes[..], [Some(Outcome::ConditionFailed(_)), Some(Outcome::Unchanged)]),
@@ -96,11 +96,11 @@ fn what_changes_nothing_writes_nothing() {
 
 /// It would rest on the key that the group changes as of the commit, and on the other as of the snapshot.
 #[test]
-fn what_rests_on_the_group_and_on_the_snapshot_is_left_for_the_next() {
+fn no_op_depending_on_both_group_and_snapshot_is_deferred() {
     let fails = |name: &str| Item { condition: Some(Condition::Absent), ..put(name) };
     let batches =
         [batch(vec![put("a")]), batch(vec![fails("a"), fails("b")]), batch(vec![fails("a")])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[("b", stored(7, None))], 3));
+    let plan = CommitPlan::new(batches.iter(), &snapshot(&[("b", stored(7, None))], 3));
     assert!(
         matches!(
             &plan.outcomes[..],
@@ -113,23 +113,24 @@ fn what_rests_on_the_group_and_on_the_snapshot_is_left_for_the_next() {
 }
 
 #[test]
-fn a_refusal_that_rests_on_a_key_that_just_expired_writes_its_tombstone() {
-    let just = Timestamp::from_micros(NOW.as_micros() - 1);
-    let refused = Item { condition: Some(Condition::Present), ..put("a") };
-    let batches = [batch(vec![refused])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(just)))], 1));
+fn failed_condition_on_just_expired_key_writes_tombstone() {
+    let just_expired = Timestamp::from_micros(NOW.as_micros() - 1);
+    let conditional = Item { condition: Some(Condition::Present), ..put("a") };
+    let batches = [batch(vec![conditional])];
+    let plan =
+        CommitPlan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(just_expired)))], 1));
     // It keeps its revision: nobody can tell it from a key that was reclaimed.
     assert_eq!(written(&plan), [("a".to_owned(), None, 7, 7)]);
     let long_ago = Timestamp::from_micros(NOW.as_micros() - 1_000_000 * 601);
-    let plan = Plan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(long_ago)))], 1));
+    let plan = CommitPlan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(long_ago)))], 1));
     assert!(plan.is_empty());
 }
 
 #[test]
-fn what_is_taken_for_live_sets_a_deadline() {
+fn entries_treated_as_live_set_commit_deadline() {
     let soon = NOW.plus_seconds(1);
     let batches = [batch(vec![put("a"), put("b")])];
-    let plan = Plan::new(
+    let plan = CommitPlan::new(
         batches.iter(),
         &snapshot(&[("a", stored(7, Some(soon.plus_seconds(1)))), ("b", stored(8, Some(soon)))], 1),
     );
@@ -142,15 +143,15 @@ fn what_is_taken_for_live_sets_a_deadline() {
         condition: None,
     };
     let batches = [batch(vec![fresh])];
-    assert_eq!(Plan::new(batches.iter(), &snapshot(&[], 1)).deadline, None);
+    assert_eq!(CommitPlan::new(batches.iter(), &snapshot(&[], 1)).deadline, None);
 }
 
 #[test]
-fn stamps_grow_per_key_and_do_not_move_others() {
+fn timestamps_increase_per_key_without_affecting_other_keys() {
     let mut ahead = stored(7, None);
     ahead.header.updated_at = NOW.plus_seconds(60);
     let batches = [batch(vec![put("ahead")]), batch(vec![put("other")])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[("ahead", ahead)], 2));
+    let plan = CommitPlan::new(batches.iter(), &snapshot(&[("ahead", ahead)], 2));
     let stamps: Vec<_> = plan.rows().iter().map(|row| row.header.updated_at).collect();
     assert_eq!(stamps, [NOW.plus_seconds(60).next(), NOW]);
 }

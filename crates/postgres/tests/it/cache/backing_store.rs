@@ -13,8 +13,9 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    Agreement, BackingStore, Capabilities, Checkpoint, Clock, Cover, FIRST_EPOCH, Fence, FenceNode,
-    Held, ManualClock, NodeId, Status, Store, StoreError, Turn,
+    BackingStore, CacheWriteGuard, Capabilities, Checkpoint, Clock, FIRST_EPOCH, Fence,
+    FenceAgreement, FenceNode, FenceOperation, ManualClock, NodeId, Reserved, Status, Store,
+    StoreError,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -40,7 +41,7 @@ struct FenceRecord {
     epoch: u64,
     open: bool,
     instance: String,
-    nodes: BTreeMap<NodeId, (u64, Option<Agreement>)>,
+    nodes: BTreeMap<NodeId, (u64, Option<FenceAgreement>)>,
 }
 
 impl MemoryBackingStore {
@@ -77,26 +78,26 @@ impl MemoryBackingStore {
     }
 }
 
-async fn passes(gate: &watch::Sender<bool>) {
-    gate.subscribe().wait_for(|waits| !waits).await.expect("the gate is there");
+async fn wait_for_gate(gate: &watch::Sender<bool>) {
+    gate.subscribe().wait_for(|is_blocked| !is_blocked).await.expect("the gate is there");
 }
 
 impl FenceRecord {
-    fn beat(&mut self, node: NodeId, agreed: Option<Agreement>) {
+    fn heartbeat(&mut self, node: NodeId, agreed: Option<FenceAgreement>) {
         let row = self.nodes.entry(node).or_default();
         *row = (row.0 + 1, agreed);
     }
 
-    fn take(&mut self, node: NodeId, turn: &Turn) {
-        match turn {
-            Turn::Look => {}
-            Turn::Beat { agreed } => self.beat(node, agreed.clone()),
-            Turn::Close => {
+    fn apply(&mut self, node: NodeId, operation: &FenceOperation) {
+        match operation {
+            FenceOperation::Read => {}
+            FenceOperation::Heartbeat { agreed } => self.heartbeat(node, agreed.clone()),
+            FenceOperation::Close => {
                 self.epoch += 1;
                 self.open = false;
-                self.beat(node, None);
+                self.heartbeat(node, None);
             }
-            Turn::Open(agreement) => {
+            FenceOperation::Open(agreement) => {
                 let all = self.nodes.values().all(|(_, agreed)| agreed.as_ref() == Some(agreement));
                 if !self.open && self.epoch == agreement.epoch && all {
                     self.epoch += 1;
@@ -104,12 +105,12 @@ impl FenceRecord {
                     self.instance.clone_from(&agreement.instance);
                 }
             }
-            Turn::Remove { node, beats } => {
-                if self.nodes.get(node).is_some_and(|(seen, _)| seen == beats) {
+            FenceOperation::Remove { node, heartbeats } => {
+                if self.nodes.get(node).is_some_and(|(seen, _)| seen == heartbeats) {
                     self.nodes.remove(node);
                 }
             }
-            Turn::Leave => {
+            FenceOperation::Leave => {
                 self.nodes.remove(&node);
             }
         }
@@ -118,13 +119,11 @@ impl FenceRecord {
 
 #[async_trait]
 impl BackingStore for MemoryBackingStore {
-    async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError> {
+    async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError> {
         let mut fence = self.fence.lock();
-        fence.take(node, turn);
-        let row = |(node, (beats, agreed)): (&NodeId, &(u64, Option<Agreement>))| FenceNode {
-            node: *node,
-            beats: *beats,
-            agreed: agreed.clone(),
+        fence.apply(node, operation);
+        let row = |(node, (heartbeats, agreed)): (&NodeId, &(u64, Option<FenceAgreement>))| {
+            FenceNode { node: *node, heartbeats: *heartbeats, agreed: agreed.clone() }
         };
         Ok(Fence {
             store: 7,
@@ -138,25 +137,25 @@ impl BackingStore for MemoryBackingStore {
     }
 
     /// A caller that goes away takes the write along: what becomes of it is never known.
-    async fn write_under(
+    async fn write_guarded(
         &self,
         batch: Arc<WriteBatch>,
-        cover: Box<dyn Cover>,
+        guard: Box<dyn CacheWriteGuard>,
     ) -> Result<Outcome, StoreError> {
-        cover.begin();
+        guard.begin();
         let written = self.write(batch).await;
-        cover.conclude(&written);
+        guard.conclude(&written);
         written
     }
 
-    async fn restore_under(
+    async fn restore_guarded(
         &self,
         batch: Arc<RestoreBatch>,
-        cover: Box<dyn Cover>,
+        guard: Box<dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, StoreError> {
-        cover.begin();
+        guard.begin();
         let restored = self.restore(batch).await;
-        cover.conclude(&restored);
+        guard.conclude(&restored);
         restored
     }
 }
@@ -170,16 +169,16 @@ impl Store for MemoryBackingStore {
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
         self.reads.fetch_add(1, Ordering::SeqCst);
-        let answer = self.store.read(key, projection, consistency).await;
-        passes(&self.reads_wait).await;
-        answer
+        let result = self.store.read(key, projection, consistency).await;
+        wait_for_gate(&self.reads_wait).await;
+        result
     }
 
     async fn read_many(
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
         self.store.read_many(keys, consistency).await
     }
 
@@ -187,12 +186,12 @@ impl Store for MemoryBackingStore {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
+    ) -> Result<Reserved<Page>, StoreError> {
         self.store.read_range(scan, consistency).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        passes(&self.writes_wait).await;
+        wait_for_gate(&self.writes_wait).await;
         self.store.write(batch).await
     }
 

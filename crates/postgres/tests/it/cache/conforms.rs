@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kvstore_conformance::{Fixture, Stop};
+use kvstore_conformance::{CaseError, Fixture};
 use kvstore_storage::{ManualClock, Store};
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::{Node, times_of_cases},
-    redis::OfOneCase,
+    node::{CacheNode, conformance_times},
+    redis::PooledRedis,
 };
 
 /// A store with a cache of its own: cases begin with an empty one.
 pub(crate) struct CachedMemory {
     backing_store: Arc<MemoryBackingStore>,
-    node: tokio::sync::Mutex<Option<Node>>,
+    node: tokio::sync::Mutex<Option<CacheNode>>,
     /// Last: the next case gets it once this one's node has ended.
-    redis: OfOneCase,
+    redis: PooledRedis,
 }
 
 impl CachedMemory {
     pub(crate) fn fixture() -> Arc<dyn Fixture> {
         Arc::new(Self {
             backing_store: MemoryBackingStore::new(),
-            redis: OfOneCase::get(),
+            redis: PooledRedis::get(),
             node: tokio::sync::Mutex::default(),
         })
     }
@@ -40,21 +40,21 @@ impl Fixture for CachedMemory {
         &self.backing_store.clock
     }
 
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         let mut slot = self.node.lock().await;
         if let Some(node) = &*slot {
             return Ok(Arc::clone(&node.store));
         }
-        let node = Node::with(&self.backing_store, &self.redis.url(), times_of_cases());
-        node.becomes("on").await;
+        let node = CacheNode::with(&self.backing_store, &self.redis.url(), conformance_times());
+        node.wait_for_state("on").await;
         Ok(Arc::clone(&slot.insert(node).store))
     }
 
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 }

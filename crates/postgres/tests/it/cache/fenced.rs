@@ -9,23 +9,25 @@ use kvstore_types::{Consistency, Projection};
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::{Node, eventually, item, item_for, key, only_if_absent, times},
-    redis::{ask, start},
+    node::{CacheNode, eventually, item, item_with_ttl, key, only_if_absent, times},
+    redis::{redis_command, start},
 };
 
-async fn two_nodes(redis: &Redis) -> (Arc<MemoryBackingStore>, Node, Node) {
+async fn two_nodes(redis: &Redis) -> (Arc<MemoryBackingStore>, CacheNode, CacheNode) {
     let backing_store = MemoryBackingStore::new();
-    let (one, other) =
-        (Node::start(&backing_store, &redis.url()), Node::start(&backing_store, &redis.url()));
-    one.becomes("on").await;
-    other.becomes("on").await;
+    let (one, other) = (
+        CacheNode::start(&backing_store, &redis.url()),
+        CacheNode::start(&backing_store, &redis.url()),
+    );
+    one.wait_for_state("on").await;
+    other.wait_for_state("on").await;
     (backing_store, one, other)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hit_asks_the_authority_nothing() {
+async fn cache_hit_does_not_query_backing_store() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = Node::ready(&backing_store, &redis.url()).await;
+    let node = CacheNode::ready(&backing_store, &redis.url()).await;
     node.put("k", "v").await;
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     let reads = backing_store.reads();
@@ -41,7 +43,7 @@ async fn a_hit_asks_the_authority_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_of_one_node_is_seen_by_a_read_of_the_other() {
+async fn write_on_one_node_is_visible_on_the_other() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     for round in 0..50 {
@@ -54,11 +56,14 @@ async fn a_write_of_one_node_is_seen_by_a_read_of_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fill_that_a_write_overtook_is_refused() {
+async fn fill_overtaken_by_a_write_is_rejected() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
-    eventually("no mark stands", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0).await;
+    eventually("no mark stands", async || {
+        redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
+    })
+    .await;
     backing_store.reads_wait.send_replace(true);
     let reads = backing_store.reads();
     let reader = tokio::spawn({
@@ -78,7 +83,7 @@ async fn a_fill_that_a_write_overtook_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_filled_in_while_a_write_is_under_way() {
+async fn key_is_not_cached_while_a_write_is_in_flight() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
@@ -88,19 +93,21 @@ async fn nothing_is_filled_in_while_a_write_is_under_way() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the mark stands", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 1)
-        .await;
+    eventually("the mark stands", async || {
+        redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 1
+    })
+    .await;
     for _ in 0..20 {
         assert_eq!(other.value("k").await.as_deref(), Some("old"));
     }
-    assert_eq!(ask::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "values under a mark");
+    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "values under a mark");
     backing_store.writes_wait.send_replace(false);
     writer.await.expect("a writer");
     assert_eq!(other.value("k").await.as_deref(), Some("new"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_was_abandoned_keeps_its_key_from_being_cached() {
+async fn abandoned_write_keeps_its_key_from_being_cached() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
@@ -114,7 +121,7 @@ async fn a_write_that_was_abandoned_keeps_its_key_from_being_cached() {
         backing_store.writes_wait.receiver_count() == 1
     })
     .await;
-    assert_eq!(ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await, 1);
+    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await, 1);
     writer.abort();
     assert!(writer.await.expect_err("it was aborted").is_cancelled());
     backing_store.writes_wait.send_replace(false);
@@ -122,37 +129,42 @@ async fn a_write_that_was_abandoned_keeps_its_key_from_being_cached() {
         other.value("k").await;
     }
     assert_eq!(
-        ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await,
+        redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await,
         1,
         "nobody knows what became of the write"
     );
-    assert_eq!(ask::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "so nothing is cached");
+    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "so nothing is cached");
     one.put("other", "v").await;
     assert_eq!(other.warm(&backing_store, "other").await.as_deref(), Some("v"), "other keys are");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_write_evicts() {
+async fn write_with_failed_condition_evicts_cached_entry() {
     let redis = start(&[]);
     let (backing_store, one, _) = two_nodes(&redis).await;
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
     one.write(only_if_absent(item("k", "w"))).await.expect("an outcome");
-    eventually("nothing is cached", async || ask::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0)
-        .await;
+    eventually("nothing is cached", async || {
+        redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_that_may_have_expired_is_asked_for() {
+async fn entry_near_expiry_is_read_from_backing_store() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&[]);
     let margin = Duration::from_secs(30);
-    let node =
-        Node::with(&backing_store, &redis.url(), CacheTimes { clock_margin: margin, ..times() });
-    node.becomes("on").await;
-    node.write(item_for("k", "v", 3_600)).await.expect("a put");
+    let node = CacheNode::with(
+        &backing_store,
+        &redis.url(),
+        CacheTimes { clock_margin: margin, ..times() },
+    );
+    node.wait_for_state("on").await;
+    node.write(item_with_ttl("k", "v", 3_600)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"), "an hour is far off");
-    node.write(item_for("k", "v", 20)).await.expect("a put");
+    node.write(item_with_ttl("k", "v", 20)).await.expect("a put");
     let now = backing_store.clock.now();
     for _ in 0..20 {
         let reads = backing_store.reads();
@@ -166,28 +178,33 @@ async fn an_entry_that_may_have_expired_is_asked_for() {
 
 /// Where the backing store's clock was set back, an entry that others had seen to end was answered from the cache again.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_leaves_the_cache_when_it_ends() {
+async fn entry_leaves_the_cache_when_it_expires() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = Node::ready(&backing_store, &redis.url()).await;
-    node.write(item_for("k", "v", 3)).await.expect("a put");
+    let node = CacheNode::ready(&backing_store, &redis.url()).await;
+    node.write(item_with_ttl("k", "v", 3)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     // The clock of this test stands: it is Redis that counts.
     eventually("Redis has forgotten it", async || {
-        ask::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
+        redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
     })
     .await;
 }
 
 /// Puts, and checks that the other node sees it, while Redis is broken in some way.
-async fn work(one: &Node, other: &Node, rounds: usize, what: &str) -> Duration {
+async fn write_and_verify(
+    one: &CacheNode,
+    other: &CacheNode,
+    rounds: usize,
+    phase: &str,
+) -> Duration {
     let mut longest = Duration::ZERO;
     for round in 0..rounds {
-        let value = format!("{what} {round}");
+        let value = format!("{phase} {round}");
         for (writer, reader) in [(one, other), (other, one)] {
-            let begun = std::time::Instant::now();
+            let started = std::time::Instant::now();
             writer.put("k", &value).await;
-            assert_eq!(reader.value("k").await.as_deref(), Some(&*value), "{what}");
-            longest = longest.max(begun.elapsed());
+            assert_eq!(reader.value("k").await.as_deref(), Some(&*value), "{phase}");
+            longest = longest.max(started.elapsed());
         }
     }
     longest
@@ -196,100 +213,100 @@ async fn work(one: &Node, other: &Node, rounds: usize, what: &str) -> Duration {
 const STALL: Duration = Duration::from_millis(2_500);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redis_killed_and_started_empty() {
+async fn stays_consistent_when_redis_restarts_empty() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
-    work(&one, &other, 5, "before").await;
+    write_and_verify(&one, &other, 5, "before").await;
     redis.kill().expect("Redis ends");
-    let stalled = work(&one, &other, 20, "without Redis").await;
+    let stalled = write_and_verify(&one, &other, 20, "without Redis").await;
     assert!(stalled < STALL, "the longest stall was {stalled:?}");
     assert_eq!(one.state(), "off");
-    redis.start_again().expect("Redis starts");
-    work(&one, &other, 20, "on the way back").await;
-    one.becomes("on").await;
-    other.becomes("on").await;
-    work(&one, &other, 5, "after").await;
+    redis.restart().expect("Redis starts");
+    write_and_verify(&one, &other, 20, "on the way back").await;
+    one.wait_for_state("on").await;
+    other.wait_for_state("on").await;
+    write_and_verify(&one, &other, 5, "after").await;
     let value = one.value("k").await;
     assert_eq!(one.warm(&backing_store, "k").await, value);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redis_started_again_with_old_data() {
+async fn stays_consistent_when_redis_restarts_with_old_data() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
     assert_eq!(other.warm(&backing_store, "k").await.as_deref(), Some("old"));
     // It must not expire while Redis is down.
-    ask::<()>(&redis, &["PERSIST", "kv:k"]).await;
-    ask::<()>(&redis, &["SAVE"]).await;
+    redis_command::<()>(&redis, &["PERSIST", "kv:k"]).await;
+    redis_command::<()>(&redis, &["SAVE"]).await;
     one.put("k", "new").await;
     redis.kill().expect("Redis ends");
-    redis.start_again().expect("Redis starts");
-    let old: Option<Vec<u8>> = ask(&redis, &["GET", "kv:k"]).await;
+    redis.restart().expect("Redis starts");
+    let old: Option<Vec<u8>> = redis_command(&redis, &["GET", "kv:k"]).await;
     assert!(old.is_some(), "Redis has the old entry again");
     for _ in 0..20 {
         assert_eq!(other.value("k").await.as_deref(), Some("new"));
         assert_eq!(one.value("k").await.as_deref(), Some("new"));
     }
-    one.becomes("on").await;
-    other.becomes("on").await;
+    one.wait_for_state("on").await;
+    other.wait_for_state("on").await;
     assert_eq!(other.warm(&backing_store, "k").await.as_deref(), Some("new"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redis_flushed() {
+async fn stays_consistent_when_redis_is_flushed() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     for round in 0..5 {
-        work(&one, &other, 3, "before a flush").await;
-        ask::<()>(&redis, &["FLUSHALL"]).await;
-        let stalled = work(&one, &other, 3, &format!("after flush {round}")).await;
+        write_and_verify(&one, &other, 3, "before a flush").await;
+        redis_command::<()>(&redis, &["FLUSHALL"]).await;
+        let stalled = write_and_verify(&one, &other, 3, &format!("after flush {round}")).await;
         assert!(stalled < STALL, "the longest stall was {stalled:?}");
-        one.becomes("on").await;
-        other.becomes("on").await;
+        one.wait_for_state("on").await;
+        other.wait_for_state("on").await;
     }
     let value = one.value("k").await;
     assert_eq!(one.warm(&backing_store, "k").await, value);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flush_that_only_readers_follow() {
+async fn flush_is_detected_without_further_writes() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
-    ask::<()>(&redis, &["FLUSHALL"]).await;
+    redis_command::<()>(&redis, &["FLUSHALL"]).await;
     eventually("the flush is noticed", async || backing_store.epoch().0 > 2).await;
     for node in [&one, &other] {
-        node.becomes("on").await;
+        node.wait_for_state("on").await;
         assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redis_stopped_in_its_tracks() {
+async fn stays_consistent_when_redis_is_suspended() {
     let redis = start(&[]);
-    let (_authority, one, other) = two_nodes(&redis).await;
-    work(&one, &other, 5, "before").await;
+    let (_backing_store, one, other) = two_nodes(&redis).await;
+    write_and_verify(&one, &other, 5, "before").await;
     redis.signal(Signal::STOP).expect("a signal");
-    let stalled = work(&one, &other, 20, "while Redis hangs").await;
+    let stalled = write_and_verify(&one, &other, 20, "while Redis hangs").await;
     assert!(stalled < STALL, "the longest stall was {stalled:?}");
     redis.signal(Signal::CONT).expect("a signal");
-    work(&one, &other, 20, "while Redis wakes").await;
-    one.becomes("on").await;
-    other.becomes("on").await;
-    work(&one, &other, 5, "after").await;
+    write_and_verify(&one, &other, 20, "while Redis wakes").await;
+    one.wait_for_state("on").await;
+    other.wait_for_state("on").await;
+    write_and_verify(&one, &other, 5, "after").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redis_out_of_memory() {
+async fn stays_consistent_when_redis_is_out_of_memory() {
     let redis = start(&["--maxmemory", "100mb"]);
     let (backing_store, one, other) = two_nodes(&redis).await;
-    work(&one, &other, 5, "before").await;
+    write_and_verify(&one, &other, 5, "before").await;
     one.put("cached", "v").await;
     one.warm(&backing_store, "cached").await;
-    ask::<()>(&redis, &["CONFIG", "SET", "maxmemory", "1"]).await;
-    let stalled = work(&one, &other, 20, "without memory").await;
+    redis_command::<()>(&redis, &["CONFIG", "SET", "maxmemory", "1"]).await;
+    let stalled = write_and_verify(&one, &other, 20, "without memory").await;
     assert!(stalled < STALL, "the longest stall was {stalled:?}");
     assert_eq!(
         (one.state(), other.state()),
@@ -299,25 +316,25 @@ async fn redis_out_of_memory() {
     let reads = backing_store.reads();
     assert_eq!(other.value("cached").await.as_deref(), Some("v"));
     assert_eq!(backing_store.reads(), reads, "what is cached is answered");
-    assert_eq!(ask::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "nothing more is cached");
-    ask::<()>(&redis, &["CONFIG", "SET", "maxmemory", "100mb"]).await;
+    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "nothing more is cached");
+    redis_command::<()>(&redis, &["CONFIG", "SET", "maxmemory", "100mb"]).await;
     let value = one.value("k").await;
     assert_eq!(one.warm(&backing_store, "k").await, value);
     assert_eq!(backing_store.epoch(), (2, true), "the fence was never closed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redis_that_evicts_is_refused() {
+async fn redis_with_eviction_policy_is_not_used() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
-    let node = Node::start(&backing_store, &redis.url());
+    let node = CacheNode::start(&backing_store, &redis.url());
     node.put("k", "v").await;
     assert_eq!(node.value("k").await.as_deref(), Some("v"));
     assert_eq!(node.state(), "off");
-    ask::<()>(&redis, &["CONFIG", "SET", "maxmemory-policy", "noeviction"]).await;
-    node.becomes("on").await;
-    ask::<()>(&redis, &["CONFIG", "SET", "maxmemory-policy", "volatile-ttl"]).await;
-    node.becomes("off").await;
+    redis_command::<()>(&redis, &["CONFIG", "SET", "maxmemory-policy", "noeviction"]).await;
+    node.wait_for_state("on").await;
+    redis_command::<()>(&redis, &["CONFIG", "SET", "maxmemory-policy", "volatile-ttl"]).await;
+    node.wait_for_state("off").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -331,17 +348,17 @@ async fn a_node_that_shuts_down_leaves_the_fence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_ended_without_a_farewell_is_removed() {
+async fn crashed_node_is_removed_from_the_fence() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&[]);
-    let impatient =
+    let short_times =
         CacheTimes { lapse: Duration::from_secs(1), removal: Duration::from_secs(2), ..times() };
-    let one = Node::with(&backing_store, &redis.url(), impatient);
-    one.becomes("on").await;
-    let other = Node::with(&backing_store, &redis.url(), impatient);
-    other.becomes("on").await;
+    let one = CacheNode::with(&backing_store, &redis.url(), short_times);
+    one.wait_for_state("on").await;
+    let other = CacheNode::with(&backing_store, &redis.url(), short_times);
+    other.wait_for_state("on").await;
     drop(other);
-    ask::<()>(&redis, &["FLUSHALL"]).await;
+    redis_command::<()>(&redis, &["FLUSHALL"]).await;
     one.put("k", "v").await;
     assert_eq!(one.warm(&backing_store, "k").await.as_deref(), Some("v"));
     assert_eq!(backing_store.nodes(), 1, "the other was removed");

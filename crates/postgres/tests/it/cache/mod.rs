@@ -7,5 +7,5 @@ mod foreign;
 pub(crate) mod node;
 mod over_postgres;
 pub(crate) mod redis;
-mod refused;
 mod speed;
+mod unavailable;

@@ -1,4 +1,5 @@
-//! `Node`: a cache over a shared backing store and a shared Redis, with short words for what tests do to it.
+//! `CacheNode`: a cache over a shared backing store and a shared Redis, with short words for what
+//! tests do to it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,10 +14,10 @@ use super::backing_store::MemoryBackingStore;
 
 /// A test that waits longer for something has failed.
 const DEADLINE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone)]
-pub(crate) struct Node {
+pub(crate) struct CacheNode {
     pub(crate) store: Arc<dyn Store>,
 }
 
@@ -26,11 +27,11 @@ pub(crate) fn times() -> CacheTimes {
 }
 
 /// For cases that set the clock by hand, which no time that has passed can tell: what expires is asked for.
-pub(crate) fn times_of_cases() -> CacheTimes {
+pub(crate) fn conformance_times() -> CacheTimes {
     CacheTimes { clock_margin: Duration::from_secs(1 << 33), ..times() }
 }
 
-impl Node {
+impl CacheNode {
     pub(crate) fn start(backing_store: &Arc<MemoryBackingStore>, url: &str) -> Self {
         Self::with(backing_store, url, times())
     }
@@ -47,7 +48,7 @@ impl Node {
     /// A node whose cache answers.
     pub(crate) async fn ready(backing_store: &Arc<MemoryBackingStore>, url: &str) -> Self {
         let node = Self::start(backing_store, url);
-        node.becomes("on").await;
+        node.wait_for_state("on").await;
         node
     }
 
@@ -56,9 +57,9 @@ impl Node {
     }
 
     /// Waits for a state.
-    pub(crate) async fn becomes(&self, state: &str) {
+    pub(crate) async fn wait_for_state(&self, state: &str) {
         let waited = tokio::time::timeout(DEADLINE, async {
-            let mut poll = tokio::time::interval(POLL);
+            let mut poll = tokio::time::interval(POLL_INTERVAL);
             while self.state() != state {
                 poll.tick().await;
             }
@@ -119,14 +120,14 @@ impl Node {
 }
 
 /// Asks until it holds.
-pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub(crate) async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let waited = tokio::time::timeout(DEADLINE, async {
-        let mut poll = tokio::time::interval(POLL);
-        while !holds().await {
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
+        while !condition().await {
             poll.tick().await;
         }
     });
-    assert!(waited.await.is_ok(), "{what}: not within {DEADLINE:?}");
+    assert!(waited.await.is_ok(), "{description}: not within {DEADLINE:?}");
 }
 
 pub(crate) fn key(text: &str) -> Key {
@@ -144,7 +145,7 @@ pub(crate) fn item(text: &str, value: &str) -> Item {
     }
 }
 
-pub(crate) fn item_for(text: &str, value: &str, seconds: u64) -> Item {
+pub(crate) fn item_with_ttl(text: &str, value: &str, seconds: u64) -> Item {
     let ttl = Some(Ttl::from_seconds(seconds).expect("a time to live"));
     Item {
         key: key(text),

@@ -8,56 +8,57 @@ use kvstore_types::Outcome;
 use tokio_postgres::{Client, NoTls};
 
 use super::{
-    node::{Node, eventually, item, times},
-    redis::{ask, start},
+    node::{CacheNode, eventually, item, times},
+    redis::{redis_command, start},
 };
 use crate::postgres_failures::{cluster, run};
 
-struct Deployment {
+struct CacheDeployment {
     _postgres: Arc<Postgres>,
     url: String,
     redis: Redis,
 }
 
-async fn bed() -> Deployment {
+async fn deploy() -> CacheDeployment {
     let postgres = cluster().await;
     let url = postgres.database().expect("a database");
-    Deployment { _postgres: postgres, url, redis: start(&[]) }
+    CacheDeployment { _postgres: postgres, url, redis: start(&[]) }
 }
 
-async fn node(url: &str, redis: &Redis) -> Node {
-    node_by(url, redis.port()).await
+async fn node(url: &str, redis: &Redis) -> CacheNode {
+    node_with_redis_port(url, redis.port()).await
 }
 
 /// The same, with Redis behind this port.
-async fn node_by(url: &str, redis: u16) -> Node {
+async fn node_with_redis_port(url: &str, redis: u16) -> CacheNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
     let config =
         CacheConfig { times: times(), ..CacheConfig::new(format!("redis://127.0.0.1:{redis}")) };
-    let node = Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
-    node.becomes("on").await;
+    let node =
+        CacheNode { store: open_cached(backing_store, &config).expect("a URL that can be used") };
+    node.wait_for_state("on").await;
     node
 }
 
 /// A node that has no Redis.
-async fn plain_node(url: &str) -> Node {
+async fn plain_node(url: &str) -> CacheNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
-    Node { store: open_cached(backing_store, &CacheConfig::none()).expect("no URL") }
+    CacheNode { store: open_cached(backing_store, &CacheConfig::none()).expect("no URL") }
 }
 
 /// A cluster of its own, reached through a link that can lead to another one.
-async fn linked() -> (Arc<Postgres>, Proxy, String) {
+async fn proxied_postgres() -> (Arc<Postgres>, Proxy, String) {
     let postgres = Arc::new(
         blocking(|| Postgres::start(PostgresOptions::default()).expect("a cluster")).await,
     );
-    let link = Proxy::start(postgres.port()).expect("a link");
+    let proxy = Proxy::start(postgres.port()).expect("a link");
     let url = postgres
         .database()
         .expect("a database")
-        .replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
-    (postgres, link, url)
+        .replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
+    (postgres, proxy, url)
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
@@ -71,7 +72,7 @@ async fn copy(postgres: &Arc<Postgres>) -> Postgres {
 }
 
 /// Writes until the database has taken it: it may have been restarted.
-async fn put(node: &Node, key: &str, value: &str) {
+async fn put(node: &CacheNode, key: &str, value: &str) {
     eventually("a write is applied", async || {
         matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))
     })
@@ -90,19 +91,19 @@ async fn count(session: &Client, sql: &str) -> i64 {
 }
 
 /// Reads until the entry lies in Redis.
-async fn is_cached(node: &Node, redis: &Redis, key: &str) {
+async fn wait_until_cached(node: &CacheNode, redis: &Redis, key: &str) {
     eventually("the entry is cached", async || {
         node.value(key).await;
-        ask::<u8>(redis, &["EXISTS", &format!("kv:{key}")]).await == 1
+        redis_command::<u8>(redis, &["EXISTS", &format!("kv:{key}")]).await == 1
     })
     .await;
 }
 
 /// Its key was not cached for ten minutes, on any node, and its node's row stayed at the fence after a stop.
 #[test]
-fn a_put_whose_client_gave_up_leaves_no_mark_and_no_row_behind() {
+fn abandoned_put_leaves_no_marker_or_fence_row() {
     run(async {
-        let Deployment { _postgres, url, redis } = bed().await;
+        let CacheDeployment { _postgres, url, redis } = deploy().await;
         let (one, other) = (node(&url, &redis).await, node(&url, &redis).await);
         one.put("k", "old").await;
         let (mut holder, watcher) = (session(&url).await, session(&url).await);
@@ -118,9 +119,11 @@ fn a_put_whose_client_gave_up_leaves_no_mark_and_no_row_behind() {
         writer.abort();
         assert!(writer.await.expect_err("it was given up").is_cancelled());
         held.rollback().await.expect("the end of the lock");
-        eventually("its mark is gone", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0)
-            .await;
-        is_cached(&other, &redis, "k").await;
+        eventually("its mark is gone", async || {
+            redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
+        })
+        .await;
+        wait_until_cached(&other, &redis, "k").await;
         one.store.shutdown().await.expect("a shutdown");
         assert_eq!(
             count(&watcher, "SELECT count(*) FROM kv_fence_nodes").await,
@@ -132,16 +135,16 @@ fn a_put_whose_client_gave_up_leaves_no_mark_and_no_row_behind() {
 
 /// For up to five minutes, from the cache.
 #[test]
-fn nodes_do_not_answer_with_writes_that_a_failover_lost() {
+fn cache_does_not_serve_writes_lost_in_failover() {
     run(async {
-        let ((postgres, link, url), redis) = (linked().await, start(&[]));
+        let ((postgres, proxy, url), redis) = (proxied_postgres().await, start(&[]));
         let (one, other) = (node(&url, &redis).await, node(&url, &redis).await);
         one.put("k", "kept").await;
         let standby = copy(&postgres).await;
         put(&one, "k", "lost").await;
-        is_cached(&other, &redis, "k").await;
+        wait_until_cached(&other, &redis, "k").await;
         assert_eq!(other.value("k").await.as_deref(), Some("lost"));
-        link.lead_to(standby.port());
+        proxy.fail_over_to(standby.port());
         for node in [&one, &other] {
             // What a lease vouched for before it vouches for until it ends.
             eventually("the lost write is gone", async || {
@@ -149,7 +152,7 @@ fn nodes_do_not_answer_with_writes_that_a_failover_lost() {
             })
             .await;
         }
-        is_cached(&one, &redis, "k").await;
+        wait_until_cached(&one, &redis, "k").await;
         for _ in 0..20 {
             assert_eq!(
                 (one.value("k").await.as_deref(), other.value("k").await.as_deref()),
@@ -163,26 +166,27 @@ fn nodes_do_not_answer_with_writes_that_a_failover_lost() {
 
 /// A node that can't reach Redis had closed the fence, which the new primary did not know.
 #[test]
-fn a_closing_that_a_failover_lost_is_made_again() {
+fn fence_is_closed_again_after_failover_reverts_it() {
     run(async {
-        let ((postgres, link, url), redis) = (linked().await, start(&[]));
+        let ((postgres, proxy, url), redis) = (proxied_postgres().await, start(&[]));
         let to_redis = Proxy::start(redis.port()).expect("a link");
-        let (one, cut_off) = (node(&url, &redis).await, node_by(&url, to_redis.port()).await);
+        let (one, cut_off) =
+            (node(&url, &redis).await, node_with_redis_port(&url, to_redis.port()).await);
         one.put("k", "0").await;
         let standby = copy(&postgres).await;
         to_redis.refuse();
         // Until then its mark for this key may still arrive, which would keep it from being cached.
-        cut_off.becomes("off").await;
+        cut_off.wait_for_state("off").await;
         put(&cut_off, "k", "1").await;
-        one.becomes("closed").await;
-        link.lead_to(standby.port());
+        one.wait_for_state("closed").await;
+        proxy.fail_over_to(standby.port());
         eventually("the new primary is seen", async || {
             one.try_value("k").await == Some(Some("0".into()))
         })
         .await;
         // There the fence is open.
-        one.becomes("on").await;
-        is_cached(&one, &redis, "k").await;
+        one.wait_for_state("on").await;
+        wait_until_cached(&one, &redis, "k").await;
         for round in 2..10 {
             let value = round.to_string();
             put(&cut_off, "k", &value).await;
@@ -197,16 +201,16 @@ fn a_closing_that_a_failover_lost_is_made_again() {
     });
 }
 
-fn succeeds(command: &mut Command) {
+fn assert_succeeds(command: &mut Command) {
     let output = command.output().expect("it runs");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// A staging copy of the database answered with production's values, which it found in a Redis that both used.
 #[test]
-fn a_copy_of_the_database_does_not_answer_with_the_values_of_the_original() {
+fn database_copy_does_not_serve_cached_values_of_original() {
     run(async {
-        let ((postgres, _link, url), redis) = (linked().await, start(&[]));
+        let ((postgres, _proxy, url), redis) = (proxied_postgres().await, start(&[]));
         let original = url.rsplit('/').next().expect("a name").to_owned();
         let node_before = node(&url, &redis).await;
         node_before.put("k", "old").await;
@@ -220,10 +224,10 @@ fn a_copy_of_the_database_does_not_answer_with_the_values_of_the_original() {
         .await;
         let (dumped, cloned) = (postgres.database().expect("a database"), postgres.url("cloned"));
         let dump = tempfile::NamedTempFile::new().expect("a file");
-        succeeds(
+        assert_succeeds(
             postgres.tool("pg_dump").expect("pg_dump").arg("-f").arg(dump.path()).arg(&original),
         );
-        succeeds(
+        assert_succeeds(
             postgres
                 .tool("psql")
                 .expect("psql")
@@ -237,16 +241,16 @@ fn a_copy_of_the_database_does_not_answer_with_the_values_of_the_original() {
         let files = copy(&postgres).await;
         let production = node(&url, &redis).await;
         production.put("k", "new").await;
-        for (way, url) in [
+        for (method, url) in [
             ("a dump", dumped),
             ("a clone within the server", cloned),
             ("a copy of the files", files.url(&original)),
         ] {
-            is_cached(&production, &redis, "k").await;
+            wait_until_cached(&production, &redis, "k").await;
             let staging = node(&url, &redis).await;
             for _ in 0..20 {
-                assert_eq!(staging.value("k").await.as_deref(), Some("old"), "{way}");
-                assert_eq!(production.value("k").await.as_deref(), Some("new"), "beside {way}");
+                assert_eq!(staging.value("k").await.as_deref(), Some("old"), "{method}");
+                assert_eq!(production.value("k").await.as_deref(), Some("new"), "beside {method}");
             }
         }
     });
@@ -254,13 +258,13 @@ fn a_copy_of_the_database_does_not_answer_with_the_values_of_the_original() {
 
 /// The others answered with what it had replaced, for up to five minutes.
 #[test]
-fn a_node_without_redis_closes_the_cache_of_the_others() {
+fn node_without_redis_disables_cache_of_other_nodes() {
     run(async {
-        let Deployment { _postgres, url, redis } = bed().await;
+        let CacheDeployment { _postgres, url, redis } = deploy().await;
         let cached = node(&url, &redis).await;
         for round in 0..2 {
             put(&cached, "k", "old").await;
-            is_cached(&cached, &redis, "k").await;
+            wait_until_cached(&cached, &redis, "k").await;
             let plain = plain_node(&url).await;
             assert!(plain.store.status().cache.is_none(), "it has no cache to tell of");
             for number in 0..20 {
@@ -268,25 +272,26 @@ fn a_node_without_redis_closes_the_cache_of_the_others() {
                 put(&plain, "k", &value).await;
                 assert_eq!(cached.value("k").await, Some(value));
             }
-            cached.becomes("closed").await;
+            cached.wait_for_state("closed").await;
             plain.store.shutdown().await.expect("a shutdown");
-            cached.becomes("on").await;
+            cached.wait_for_state("on").await;
         }
     });
 }
 
 #[test]
-fn a_cache_stays_closed_beside_a_node_without_redis_that_was_first() {
+fn cache_stays_closed_if_node_without_redis_started_first() {
     run(async {
-        let Deployment { _postgres, url, redis } = bed().await;
+        let CacheDeployment { _postgres, url, redis } = deploy().await;
         let plain = plain_node(&url).await;
         put(&plain, "k", "old").await;
         let backing_store =
             open_postgres(PostgresConfig::from_url(&url).expect("a URL")).await.expect("a store");
         let config = CacheConfig { times: times(), ..CacheConfig::new(redis.url()) };
-        let cached =
-            Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
-        cached.becomes("closed").await;
+        let cached = CacheNode {
+            store: open_cached(backing_store, &config).expect("a URL that can be used"),
+        };
+        cached.wait_for_state("closed").await;
         let agreed = session(&url).await;
         eventually("it agrees, and the other does not", async || {
             count(&agreed, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL")

@@ -10,10 +10,10 @@ pub(crate) fn start(arguments: &[&str]) -> Redis {
 }
 
 /// A command from the side.
-pub(crate) async fn ask<T: FromRedisValue>(redis: &Redis, words: &[&str]) -> T {
+pub(crate) async fn redis_command<T: FromRedisValue>(redis: &Redis, arguments: &[&str]) -> T {
     let mut connection = connect(redis).await;
     let mut command = redis::Cmd::new();
-    command.arg(words);
+    command.arg(arguments);
     command.query_async(&mut connection).await.expect("an answer of Redis")
 }
 
@@ -23,16 +23,16 @@ async fn connect(redis: &Redis) -> MultiplexedConnection {
 }
 
 /// An empty server that one case has to itself. The next case gets it afterwards: starting one takes longer than most cases.
-pub(crate) struct OfOneCase(Arc<Redis>);
+pub(crate) struct PooledRedis(Arc<Redis>);
 
-impl OfOneCase {
+impl PooledRedis {
     pub(crate) fn get() -> Self {
-        let Some(left) = left().pop() else { return Self(Arc::new(start(&[]))) };
-        let mut connection = redis::Client::open(left.url())
+        let Some(idle) = idle_servers().pop() else { return Self(Arc::new(start(&[]))) };
+        let mut connection = redis::Client::open(idle.url())
             .and_then(|client| client.get_connection())
             .expect("a connection to Redis");
         redis::cmd("FLUSHALL").exec(&mut connection).expect("an empty Redis");
-        Self(left)
+        Self(idle)
     }
 
     pub(crate) fn url(&self) -> String {
@@ -40,14 +40,14 @@ impl OfOneCase {
     }
 }
 
-impl Drop for OfOneCase {
+impl Drop for PooledRedis {
     fn drop(&mut self) {
-        left().push(Arc::clone(&self.0));
+        idle_servers().push(Arc::clone(&self.0));
     }
 }
 
 /// Servers that cases have left.
-fn left() -> MutexGuard<'static, Vec<Arc<Redis>>> {
-    static LEFT: Mutex<Vec<Arc<Redis>>> = Mutex::new(Vec::new());
-    LEFT.lock().unwrap_or_else(PoisonError::into_inner)
+fn idle_servers() -> MutexGuard<'static, Vec<Arc<Redis>>> {
+    static IDLE_SERVERS: Mutex<Vec<Arc<Redis>>> = Mutex::new(Vec::new());
+    IDLE_SERVERS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,27 +8,27 @@ use std::{
 
 use kvstore_postgres::CacheTimes;
 
-use super::{backing_store::MemoryBackingStore, node::Node, redis::start};
+use super::{backing_store::MemoryBackingStore, node::CacheNode, redis::start};
 
 const READERS: usize = 64;
 const KEYS: usize = 1_000;
-const TIME: Duration = Duration::from_secs(5);
+const DURATION: Duration = Duration::from_secs(5);
 
 async fn measure(url: &str) -> f64 {
     let backing_store = MemoryBackingStore::new();
-    let node = Node::with(&backing_store, url, CacheTimes::default());
-    node.becomes("on").await;
+    let node = CacheNode::with(&backing_store, url, CacheTimes::default());
+    node.wait_for_state("on").await;
     for number in 0..KEYS {
         node.put(&format!("k{number}"), &"v".repeat(200)).await;
         node.warm(&backing_store, &format!("k{number}")).await;
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let readers: Vec<_> = (0..READERS)
         .map(|reader| {
             let node = node.clone();
             tokio::spawn(async move {
                 let mut reads = 0_usize;
-                while begun.elapsed() < TIME {
+                while started.elapsed() < DURATION {
                     node.get(&format!("k{}", (reader * 31 + reads) % KEYS))
                         .await
                         .expect("an entry");
@@ -42,12 +42,12 @@ async fn measure(url: &str) -> f64 {
     for reader in readers {
         reads += reader.await.expect("a reader");
     }
-    reads as f64 / begun.elapsed().as_secs_f64()
+    reads as f64 / started.elapsed().as_secs_f64()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn cached_reads_a_second() {
+async fn cached_reads_per_second() {
     let redis = start(&[]);
     let port = redis.port().to_string();
     let benchmark = std::process::Command::new("redis-benchmark")

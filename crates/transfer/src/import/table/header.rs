@@ -1,29 +1,30 @@
-//! `Header`: where a table's header is, what its delimiter is, and which kind of table its names make.
+//! `CsvHeader`: where a table's header is, what its delimiter is, and which kind of table its names
+//! make.
 
 use std::collections::HashSet;
 
 use anyhow::{bail, ensure};
 
-use super::records::{Blanks, NOT_UTF_8, Records};
-use crate::{limits::IMPORT_HEADER_LINES_MAX, text_encoding::without_mark};
+use super::records::{CsvReader, NOT_UTF_8, WhitespaceMode};
+use crate::{limits::IMPORT_HEADER_LINES_MAX, text_encoding::strip_bom};
 
 const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
 
-pub(crate) struct Header {
+pub(crate) struct CsvHeader {
     /// Bytes and rows before it: a mark, titles, empty lines.
     pub(super) bytes_before: usize,
     pub(super) rows_before: u64,
     pub(super) delimiter: u8,
-    pub(super) blanks: Blanks,
+    pub(super) blanks: WhitespaceMode,
     /// Trimmed.
     pub(super) names: Vec<String>,
-    pub(super) kind: TableKind,
+    pub(super) kind: CsvKind,
     /// The column of the key.
     pub(super) key: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TableKind {
+pub(super) enum CsvKind {
     /// A key and a value in each row.
     Entries,
     /// What `export --columns` writes.
@@ -32,18 +33,19 @@ pub(super) enum TableKind {
     Rows,
 }
 
-impl Header {
+impl CsvHeader {
     /// The header among the first lines. `key` names the column of the key, in a table whose rows are to become documents.
     pub(crate) fn find(beginning: &[u8], key: Option<&str>, delimiter: Option<u8>) -> Option<Self> {
         line_starts(beginning).zip(0..).find_map(|(bytes_before, rows_before)| {
             let line = beginning.get(bytes_before..)?;
-            let readings = readings(line, delimiter).filter_map(|(delimiter, names)| {
-                let (kind, key) = kind_of(&names, key)?;
-                let blanks = if cells(line, delimiter, Blanks::Text).as_ref() == Some(&names) {
-                    Blanks::Text
-                } else {
-                    Blanks::Padding
-                };
+            let readings = candidates(line, delimiter).filter_map(|(delimiter, names)| {
+                let (kind, key) = detect_kind(&names, key)?;
+                let blanks =
+                    if cells(line, delimiter, WhitespaceMode::Text).as_ref() == Some(&names) {
+                        WhitespaceMode::Text
+                    } else {
+                        WhitespaceMode::Padding
+                    };
                 Some(Self { bytes_before, rows_before, delimiter, blanks, names, kind, key })
             });
             readings.rev().max_by_key(|header| header.names.len())
@@ -51,21 +53,24 @@ impl Header {
     }
 
     /// Why a text has no header, if it looks like a table.
-    pub(crate) fn refuse(
+    pub(crate) fn explain_missing(
         beginning: &[u8],
         key: Option<&str>,
         delimiter: Option<u8>,
     ) -> anyhow::Result<()> {
         let lines = line_starts(beginning).filter_map(|start| beginning.get(start..));
         let readings: Vec<_> =
-            lines.flat_map(|line| readings(line, delimiter)).map(|(_, names)| names).collect();
-        let widest = readings.into_iter().rev().max_by_key(|names| named(names).count());
+            lines.flat_map(|line| candidates(line, delimiter)).map(|(_, names)| names).collect();
+        let widest = readings.into_iter().rev().max_by_key(|names| non_empty(names).count());
         if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
             bail!("the input can't be read: {NOT_UTF_8}");
         }
         let Some(names) = widest else { return Ok(()) };
-        let listed =
-            named(&names).take(10).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
+        let listed = non_empty(&names)
+            .take(10)
+            .map(|name| format!("{name:?}"))
+            .collect::<Vec<_>>()
+            .join(", ");
         if let Some(key) = key {
             bail!("the table has no column {key:?}, but {listed}; name one of them with --key");
         }
@@ -78,7 +83,7 @@ impl Header {
     /// Refuses a name that occurs twice: one of its cells would be lost.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         let mut seen = HashSet::new();
-        for name in named(&self.names) {
+        for name in non_empty(&self.names) {
             ensure!(seen.insert(name), "the table has the column {name:?} twice; rename one");
         }
         Ok(())
@@ -89,17 +94,17 @@ impl Header {
     }
 
     /// A fault of a cell, with the name of its column.
-    pub(super) fn fault(&self, column: usize, reason: &str) -> String {
+    pub(super) fn cell_error(&self, column: usize, reason: &str) -> String {
         format!("column {:?}: {reason}", self.names.get(column).map_or("", String::as_str))
     }
 }
 
-fn kind_of(names: &[String], key: Option<&str>) -> Option<(TableKind, usize)> {
+fn detect_kind(names: &[String], key: Option<&str>) -> Option<(CsvKind, usize)> {
     let has = |name| position(names, name).is_some();
     let kind = match key {
-        None | Some("key") if has("kv:guard") => TableKind::Columns,
-        None => has("value").then_some(TableKind::Entries)?,
-        Some(_) => TableKind::Rows,
+        None | Some("key") if has("kv:guard") => CsvKind::Columns,
+        None => has("value").then_some(CsvKind::Entries)?,
+        Some(_) => CsvKind::Rows,
     };
     Some((kind, position(names, key.unwrap_or("key").trim())?))
 }
@@ -112,30 +117,33 @@ fn position(names: &[String], wanted: &str) -> Option<usize> {
         .or_else(|| names.iter().position(|name| name.to_lowercase() == lower))
 }
 
-fn named(names: &[String]) -> impl Iterator<Item = &String> {
+fn non_empty(names: &[String]) -> impl Iterator<Item = &String> {
     names.iter().filter(|name| !name.is_empty())
 }
 
 /// The names that a line has under each delimiter that gives two at least.
-fn readings(line: &[u8], given: Option<u8>) -> impl DoubleEndedIterator<Item = (u8, Vec<String>)> {
-    given.map_or(DELIMITERS.to_vec(), |given| vec![given]).into_iter().filter_map(
+fn candidates(
+    line: &[u8],
+    configured: Option<u8>,
+) -> impl DoubleEndedIterator<Item = (u8, Vec<String>)> {
+    configured.map_or(DELIMITERS.to_vec(), |configured| vec![configured]).into_iter().filter_map(
         move |delimiter| {
-            let names: Vec<_> = cells(line, delimiter, Blanks::Padding)?
+            let names: Vec<_> = cells(line, delimiter, WhitespaceMode::Padding)?
                 .iter()
                 .map(|name| name.trim().to_owned())
                 .collect();
-            (named(&names).count() >= 2).then_some((delimiter, names))
+            (non_empty(&names).count() >= 2).then_some((delimiter, names))
         },
     )
 }
 
-fn cells(mut line: &[u8], delimiter: u8, blanks: Blanks) -> Option<Vec<String>> {
-    Records::new(&mut line, delimiter, blanks).next().ok()??.ok()
+fn cells(mut line: &[u8], delimiter: u8, blanks: WhitespaceMode) -> Option<Vec<String>> {
+    CsvReader::new(&mut line, delimiter, blanks).next().ok()??.ok()
 }
 
 fn line_starts(beginning: &[u8]) -> impl Iterator<Item = usize> {
     let ends = memchr::memchr2_iter(b'\r', b'\n', beginning)
         .filter(|at| beginning.get(*at..at + 2) != Some(b"\r\n"));
-    let first = beginning.len() - without_mark(beginning).len();
+    let first = beginning.len() - strip_bom(beginning).len();
     std::iter::once(first).chain(ends.map(|at| at + 1)).take(IMPORT_HEADER_LINES_MAX)
 }

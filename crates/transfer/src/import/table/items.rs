@@ -1,4 +1,4 @@
-//! `Layout`: what each column of a table means, and the item that a row makes.
+//! `ColumnLayout`: what each column of a table means, and the item that a row makes.
 
 use anyhow::{Context, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -8,16 +8,16 @@ use kvstore_types::MediaType;
 use serde_json::value::RawValue;
 
 use super::{
-    header::{Header, TableKind},
-    row::Row,
+    header::{CsvHeader, CsvKind},
+    row::CsvRow,
 };
 use crate::{
-    json::{self, Members},
+    json::{self, RawFields},
     table::{
-        RESERVED, boolean,
-        guard::unguarded,
-        member,
-        number::{Decimal, is_respelling, is_shortened},
+        RESERVED_PREFIX, boolean,
+        csv_escape::unescape,
+        field,
+        number::{DecimalSeparator, is_reformatted, is_rounded_integer},
     },
 };
 
@@ -33,42 +33,42 @@ pub(super) struct RowItem {
     pub(super) warnings: Vec<&'static str>,
 }
 
-pub(super) struct Layout<'a> {
-    header: &'a Header,
+pub(super) struct ColumnLayout<'a> {
+    header: &'a CsvHeader,
     prefix: &'a str,
-    decimal: Decimal,
+    decimal: DecimalSeparator,
     value: Option<usize>,
     encoding: Option<usize>,
     content_type: Option<usize>,
     ttl: Option<usize>,
     expires_at: Option<usize>,
     guard: Option<usize>,
-    members: Vec<MemberColumn>,
+    fields: Vec<FieldColumn>,
     /// Columns that mean nothing.
-    others: Vec<usize>,
+    ignored: Vec<usize>,
     /// Cells that a row has at least.
     cells_min: usize,
 }
 
-struct MemberColumn {
+struct FieldColumn {
     at: usize,
     name: String,
     has_numbers: bool,
 }
 
 /// The members of an item, as JSON texts.
-type ItemMembers = Vec<(&'static str, String)>;
+type ItemFields = Vec<(&'static str, String)>;
 
-impl<'a> Layout<'a> {
+impl<'a> ColumnLayout<'a> {
     pub(super) fn new(
-        header: &'a Header,
+        header: &'a CsvHeader,
         prefix: &'a str,
         numbers: &[String],
-        decimal: Decimal,
+        decimal: DecimalSeparator,
     ) -> anyhow::Result<Self> {
         header.check()?;
         ensure!(
-            numbers.is_empty() || header.kind == TableKind::Rows,
+            numbers.is_empty() || header.kind == CsvKind::Rows,
             "an export knows its numbers; leave out --numbers"
         );
         let number = |name: &String| {
@@ -77,36 +77,37 @@ impl<'a> Layout<'a> {
                 .with_context(|| format!("the table has no column {name:?} for --numbers"))
         };
         let numbers = numbers.iter().map(number).collect::<anyhow::Result<Vec<_>>>()?;
-        let own = ["value", "encoding", "content_type", "ttl", "expires_at", "guard"].map(|name| {
-            match header.kind {
-                TableKind::Entries => header.position(name),
-                TableKind::Columns => header.position(&format!("{RESERVED}{name}")),
-                TableKind::Rows => None,
-            }
-        });
-        let [value, encoding, content_type, ttl, expires_at, guard] = own;
-        let (mut members, mut others) = (Vec::new(), Vec::new());
+        let reserved =
+            ["value", "encoding", "content_type", "ttl", "expires_at", "guard"].map(|name| {
+                match header.kind {
+                    CsvKind::Entries => header.position(name),
+                    CsvKind::Columns => header.position(&format!("{RESERVED_PREFIX}{name}")),
+                    CsvKind::Rows => None,
+                }
+            });
+        let [value, encoding, content_type, ttl, expires_at, guard] = reserved;
+        let (mut fields, mut ignored) = (Vec::new(), Vec::new());
         for (at, name) in header
             .names
             .iter()
             .enumerate()
-            .filter(|(at, _)| *at != header.key && !own.contains(&Some(*at)))
+            .filter(|(at, _)| *at != header.key && !reserved.contains(&Some(*at)))
         {
             match header.kind {
-                TableKind::Rows if !name.is_empty() => {
-                    members.push(MemberColumn {
+                CsvKind::Rows if !name.is_empty() => {
+                    fields.push(FieldColumn {
                         at,
                         name: name.clone(),
                         has_numbers: numbers.contains(&at),
                     });
                 }
-                TableKind::Columns if !name.is_empty() => {
-                    members.push(MemberColumn { at, name: unguarded(name), has_numbers: false })
+                CsvKind::Columns if !name.is_empty() => {
+                    fields.push(FieldColumn { at, name: unescape(name), has_numbers: false })
                 }
-                _ => others.push(at),
+                _ => ignored.push(at),
             }
         }
-        let last = if header.kind == TableKind::Entries {
+        let last = if header.kind == CsvKind::Entries {
             value
         } else {
             header.names.iter().rposition(|name| !name.is_empty())
@@ -122,8 +123,8 @@ impl<'a> Layout<'a> {
             ttl,
             expires_at,
             guard,
-            members,
-            others,
+            fields,
+            ignored,
             cells_min,
         })
     }
@@ -141,43 +142,44 @@ impl<'a> Layout<'a> {
                 "it has {count} cells under {columns} columns; the input may be cut off, or a cell may need quotes"
             ));
         }
-        let row = Row::new(self.header, cells, self.guard);
+        let row = CsvRow::new(self.header, cells, self.guard);
         let mut item = vec![("key", json::string(&self.key(&row)?))];
         match self.document(&row)? {
             Some(document) => item.push(("value", document)),
-            None => item.extend(self.whole_value(&row)?),
+            None => item.extend(self.single_cell_value(&row)?),
         }
         let mut warnings = Vec::new();
         warnings.extend(
-            self.others
+            self.ignored
                 .iter()
                 .any(|at| !row.cell(Some(*at)).trim().is_empty())
                 .then_some(OTHER_COLUMNS),
         );
         let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
-        let is_sum = self.header.kind != TableKind::Entries
+        let is_sum = self.header.kind != CsvKind::Entries
             && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
         warnings.extend(is_sum.then_some(SUM_ROW));
         let (ttl, time) = (row.cell(self.ttl).trim(), row.cell(self.expires_at).trim());
         item.extend((!ttl.is_empty()).then(|| ("ttl", json::string(ttl))));
         if let Some(at) = self.expires_at.filter(|_| !time.is_empty()) {
-            let (time, guess) = expiry(time).map_err(|reason| self.header.fault(at, &reason))?;
+            let (time, warning) =
+                expiry(time).map_err(|reason| self.header.cell_error(at, &reason))?;
             item.push(("expires_at", json::string(&time.to_string())));
-            warnings.extend(guess);
+            warnings.extend(warning);
         }
         Ok(RowItem { json: json::object(item), warnings })
     }
 
-    fn key(&self, row: &Row<'_>) -> Result<String, String> {
+    fn key(&self, row: &CsvRow<'_>) -> Result<String, String> {
         let cell = row.text("key", Some(self.header.key))?;
         // The blanks in an export are a part of the key.
         let key = if self.guard.is_some() { &cell } else { cell.trim() };
-        let fault = |reason: &str| Err(self.header.fault(self.header.key, reason));
+        let invalid = |reason: &str| Err(self.header.cell_error(self.header.key, reason));
         if key.is_empty() {
-            return fault("the key is empty");
+            return invalid("the key is empty");
         }
-        if self.header.kind == TableKind::Rows && is_shortened(key) {
-            return fault(&format!(
+        if self.header.kind == CsvKind::Rows && is_rounded_integer(key) {
+            return invalid(&format!(
                 "{key} is a number whose last digits a spreadsheet has dropped; format the column as text, and save again"
             ));
         }
@@ -185,20 +187,20 @@ impl<'a> Layout<'a> {
     }
 
     /// The object that the columns of members make; `None` where the row has its value in one cell.
-    fn document(&self, row: &Row<'_>) -> Result<Option<String>, String> {
-        let notes = match (row.notes(), self.guard) {
-            (Some(notes), Some(at)) => Members::of(notes)
-                .ok_or_else(|| self.header.fault(at, "its notes are not a JSON object"))?,
-            _ => Members::default(),
+    fn document(&self, row: &CsvRow<'_>) -> Result<Option<String>, String> {
+        let notes = match (row.field_hints(), self.guard) {
+            (Some(notes), Some(at)) => RawFields::parse(notes)
+                .ok_or_else(|| self.header.cell_error(at, "its notes are not a JSON object"))?,
+            _ => RawFields::default(),
         };
         let notes: HashMap<_, _> =
             notes.0.iter().map(|(name, note)| (name.as_str(), note.get())).collect();
-        let mut members = Vec::new();
-        for MemberColumn { at, name, has_numbers } in &self.members {
+        let mut fields = Vec::new();
+        for FieldColumn { at, name, has_numbers } in &self.fields {
             let cell = row.cell(Some(*at));
-            let member = match self.header.kind {
-                TableKind::Columns => {
-                    member::read(cell, notes.get(name.as_str()).copied(), self.decimal)
+            let field = match self.header.kind {
+                CsvKind::Columns => {
+                    field::read(cell, notes.get(name.as_str()).copied(), self.decimal)
                 }
                 _ if !has_numbers => Ok(Some(json::string(cell))),
                 _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
@@ -206,25 +208,25 @@ impl<'a> Layout<'a> {
                     number.map(Some).ok_or_else(|| format!("{cell:?} is no number"))
                 }),
             };
-            members.extend(
-                member
-                    .map_err(|reason| self.header.fault(*at, &reason))?
-                    .map(|member| (name.as_str(), member)),
+            fields.extend(
+                field
+                    .map_err(|reason| self.header.cell_error(*at, &reason))?
+                    .map(|field| (name.as_str(), field)),
             );
         }
         match self.value {
-            Some(_) if members.is_empty() && notes.is_empty() => Ok(None),
+            Some(_) if fields.is_empty() && notes.is_empty() => Ok(None),
             Some(at) if !row.cell(self.value).is_empty() => {
-                Err(self.header.fault(at, "the row has members too; empty it, or them"))
+                Err(self.header.cell_error(at, "the row has members too; empty it, or them"))
             }
-            _ => Ok(Some(json::object(members))),
+            _ => Ok(Some(json::object(fields))),
         }
     }
 
-    fn whole_value(&self, row: &Row<'_>) -> Result<ItemMembers, String> {
+    fn single_cell_value(&self, row: &CsvRow<'_>) -> Result<ItemFields, String> {
         let mut value = row.text("value", self.value)?;
         if let Some(number) =
-            row.word("value").filter(|number| !number.is_empty() && is_respelling(&value, number))
+            row.hint("value").filter(|number| !number.is_empty() && is_reformatted(&value, number))
         {
             value = number.to_owned();
         }
@@ -243,21 +245,22 @@ impl<'a> Layout<'a> {
             }
             Ok(document) => document.to_owned(),
             Err(error) => {
-                let respelled = boolean(&value).map_or_else(
+                let normalized = boolean(&value).map_or_else(
                     || self.decimal.read(&value),
                     |boolean| Ok(Some(boolean.to_owned())),
                 );
-                let respelled = respelled
+                let normalized = normalized
                     .and_then(|json| json.ok_or_else(|| format!("the value is not JSON: {error}")));
-                respelled
-                    .map_err(|reason| self.header.fault(self.value.unwrap_or_default(), &reason))?
+                normalized.map_err(|reason| {
+                    self.header.cell_error(self.value.unwrap_or_default(), &reason)
+                })?
             }
         };
-        let more = [("encoding", encoding), ("content_type", content_type)]
+        let optional_fields = [("encoding", encoding), ("content_type", content_type)]
             .into_iter()
             .filter(|(_, text)| !text.is_empty());
         Ok(std::iter::once(("value", value))
-            .chain(more.map(|(name, text)| (name, json::string(text))))
+            .chain(optional_fields.map(|(name, text)| (name, json::string(text))))
             .collect())
     }
 }

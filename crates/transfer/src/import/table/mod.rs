@@ -10,33 +10,37 @@ use std::io::{self, BufRead, Read};
 use anyhow::anyhow;
 use kvstore_client::Lines;
 
-pub(super) use self::header::Header;
+pub(super) use self::header::CsvHeader;
 use self::{
-    header::TableKind,
-    items::{Layout, RowItem},
-    records::Records,
+    header::CsvKind,
+    items::{ColumnLayout, RowItem},
+    records::CsvReader,
 };
 use super::{
-    batcher::{Batcher, Becomes, Given},
-    lines::becomes,
+    batcher::{Batcher, ParsedLine, SourceRecord},
+    lines::parse_line,
     row_options::RowOptions,
 };
 
 /// Gives every row to the batcher.
 pub(super) fn read(
     reader: &mut dyn BufRead,
-    header: &Header,
+    header: &CsvHeader,
     args: &RowOptions,
     lines: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
-    let layout =
-        Layout::new(header, args.prefix(), &args.numbers, args.dialect.decimal(header.delimiter))?;
+    let layout = ColumnLayout::new(
+        header,
+        args.prefix(),
+        &args.numbers,
+        args.dialect.decimal(header.delimiter),
+    )?;
     io::copy(&mut reader.take(header.bytes_before as u64), &mut io::sink())?;
-    let mut records = Records::new(reader, header.delimiter, header.blanks);
+    let mut records = CsvReader::new(reader, header.delimiter, header.blanks);
     records.next()?;
-    batcher.counts_rows(header.rows_before + 1);
-    if header.kind == TableKind::Rows {
+    batcher.count_as_rows(header.rows_before + 1);
+    if header.kind == CsvKind::Rows {
         batcher.report_repeated_keys();
     }
     let (mut json, mut has_repeated_header) = (Vec::new(), false);
@@ -70,17 +74,17 @@ pub(super) fn read(
                 ));
             }
         };
-        let (given, loses) = match item {
-            None => (Becomes::Nothing, None),
-            Some(Err(reason)) => (Becomes::Fault(reason), None),
+        let (parsed, data_loss) = match item {
+            None => (ParsedLine::Blank, None),
+            Some(Err(reason)) => (ParsedLine::Invalid(reason), None),
             Some(Ok(RowItem { json: item, warnings })) => {
-                let (given, loses) = becomes(item.as_bytes(), lines(), &mut json);
-                if let Becomes::Item { key, .. } = &given {
+                let (parsed, data_loss) = parse_line(item.as_bytes(), lines(), &mut json);
+                if let ParsedLine::Item { key, .. } = &parsed {
                     warnings.into_iter().for_each(|warning| batcher.report(warning, key));
                 }
-                (given, loses)
+                (parsed, data_loss)
             }
         };
-        batcher.take(Given::entry(given, loses))?;
+        batcher.push(SourceRecord::entry(parsed, data_loss))?;
     }
 }

@@ -1,26 +1,26 @@
-//! `Row`: the cells of a row by their columns, without the guards that an export put in.
+//! `CsvRow`: the cells of a row by their columns, without the guards that an export put in.
 
-use super::header::{Header, TableKind};
+use super::header::{CsvHeader, CsvKind};
 use crate::table::{
-    guard::{unguarded, without_first, without_inner},
+    csv_escape::{strip_inner_escapes, strip_leading_escape, unescape},
     length,
 };
 
-pub(super) struct Row<'a> {
-    pub(super) header: &'a Header,
+pub(super) struct CsvRow<'a> {
+    pub(super) header: &'a CsvHeader,
     cells: &'a [String],
     /// The cell of the column `guard`: words, and perhaps an object of notes.
     guard: String,
 }
 
-impl<'a> Row<'a> {
-    pub(super) fn new(header: &'a Header, cells: &'a [String], guard: Option<usize>) -> Self {
+impl<'a> CsvRow<'a> {
+    pub(super) fn new(header: &'a CsvHeader, cells: &'a [String], guard: Option<usize>) -> Self {
         Self {
             header,
             cells,
             guard: guard
                 .and_then(|at| cells.get(at))
-                .map(|cell| without_inner(cell))
+                .map(|cell| strip_inner_escapes(cell))
                 .unwrap_or_default(),
         }
     }
@@ -33,18 +33,18 @@ impl<'a> Row<'a> {
     /// The text of the cell that guards know by this name.
     pub(super) fn text(&self, name: &str, column: Option<usize>) -> Result<String, String> {
         let cell = self.cell(column);
-        let text = if self.header.kind == TableKind::Columns {
-            unguarded(cell)
+        let text = if self.header.kind == CsvKind::Columns {
+            unescape(cell)
         } else {
-            let cell = if self.word(name) == Some("") { without_first(cell) } else { cell };
-            if self.word(&format!("{name}-inner")).is_some() {
-                without_inner(cell)
+            let cell = if self.hint(name) == Some("") { strip_leading_escape(cell) } else { cell };
+            if self.hint(&format!("{name}-inner")).is_some() {
+                strip_inner_escapes(cell)
             } else {
                 cell.to_owned()
             }
         };
-        match self.word(&format!("{name}-length")).filter(|exported| exported.parse() != Ok(length(&text))) {
-            Some(exported) => Err(self.header.fault(
+        match self.hint(&format!("{name}-length")).filter(|exported| exported.parse() != Ok(length(&text))) {
+            Some(exported) => Err(self.header.cell_error(
                 column.unwrap_or_default(),
                 &format!(
                     "it had {exported} characters and has {}, as if a spreadsheet had cut it; if that is meant, remove {name}-length from the last column",
@@ -56,16 +56,16 @@ impl<'a> Row<'a> {
     }
 
     /// What follows a word of the guard after its colon, if the word is there.
-    pub(super) fn word(&self, name: &str) -> Option<&str> {
-        let words = self.guard.split('{').next().unwrap_or_default().split_whitespace();
-        words
-            .map(|word| word.split_once(':').unwrap_or((word, "")))
-            .find(|(word, _)| *word == name)
+    pub(super) fn hint(&self, name: &str) -> Option<&str> {
+        let hints = self.guard.split('{').next().unwrap_or_default().split_whitespace();
+        hints
+            .map(|hint| hint.split_once(':').unwrap_or((hint, "")))
+            .find(|(hint, _)| *hint == name)
             .map(|(_, rest)| rest)
     }
 
     /// The object of notes, if there is one.
-    pub(super) fn notes(&self) -> Option<&str> {
+    pub(super) fn field_hints(&self) -> Option<&str> {
         self.guard.get(self.guard.find('{')?..)
     }
 }

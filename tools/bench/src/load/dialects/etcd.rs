@@ -3,7 +3,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 
-use super::parts::{HOST, Values, push_body, push_key, push_number};
+use super::parts::{HOST, ValuePool, push_body, push_key, push_number};
 
 pub(super) fn get(key: u64, body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.clear();
@@ -30,7 +30,7 @@ pub(super) fn page(key: u64, entries: usize, body: &mut Vec<u8>, out: &mut Vec<u
     push_request(b"POST /v3/kv/range", body, out);
 }
 
-pub(super) fn batch(keys: &[u64], values: &Values, body: &mut Vec<u8>, out: &mut Vec<u8>) {
+pub(super) fn batch(keys: &[u64], values: &ValuePool, body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.extend_from_slice(br#"{"success":["#);
     for (number, key) in keys.iter().enumerate() {
         body.extend_from_slice(if number == 0 {
@@ -68,8 +68,8 @@ fn push_base64_key(key: u64, out: &mut Vec<u8>) {
 fn push_base64(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    let room = out.get_mut(start..).unwrap_or_default();
+    let buffer = out.get_mut(start..).unwrap_or_default();
     // The buffer has the length of the base64 text with its padding, so encoding can't fail.
-    let written = BASE64_STANDARD.encode_slice(bytes, room).unwrap_or(0);
+    let written = BASE64_STANDARD.encode_slice(bytes, buffer).unwrap_or(0);
     out.truncate(start + written);
 }

@@ -1,8 +1,8 @@
 //! Encodes requests for kvstore's REST API.
 
 use super::{
-    super::operation::BatchAnswer,
-    parts::{HOST, Values, push_body, push_key, push_number},
+    super::operation::BatchResponse,
+    parts::{HOST, ValuePool, push_body, push_key, push_number},
 };
 
 pub(super) fn get(key: u64, out: &mut Vec<u8>) {
@@ -36,8 +36,8 @@ pub(super) fn page(key: u64, entries: usize, out: &mut Vec<u8>) {
 
 pub(super) fn batch(
     keys: &[u64],
-    values: &Values,
-    answer: BatchAnswer,
+    values: &ValuePool,
+    response: BatchResponse,
     body: &mut Vec<u8>,
     out: &mut Vec<u8>,
 ) {
@@ -52,7 +52,7 @@ pub(super) fn batch(
     body.extend_from_slice(b"]}");
     out.extend_from_slice(b"POST /kv-store/v1/kv/batch/");
     out.extend_from_slice(HOST);
-    if answer == BatchAnswer::Minimal {
+    if response == BatchResponse::Minimal {
         out.extend_from_slice(b"Prefer: return=minimal\r\n");
     }
     push_body(body, out);

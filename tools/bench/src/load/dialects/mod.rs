@@ -6,9 +6,9 @@ mod kvstore;
 mod parts;
 mod redis;
 
-pub(super) use self::parts::Values;
+pub(super) use self::parts::ValuePool;
 use super::{
-    operation::{BatchAnswer, Operation},
+    operation::{BatchResponse, Operation},
     reader::Protocol,
 };
 
@@ -32,7 +32,7 @@ impl Dialect {
     }
 
     /// Whether the server supports this operation.
-    pub(super) const fn knows(self, operation: Operation) -> bool {
+    pub(super) const fn supports(self, operation: Operation) -> bool {
         !matches!((self, operation), (Self::Redis, Operation::Page { .. }))
     }
 
@@ -64,14 +64,14 @@ impl Dialect {
     pub(super) fn batch(
         self,
         keys: &[u64],
-        values: &Values,
-        answer: BatchAnswer,
+        values: &ValuePool,
+        response: BatchResponse,
         body: &mut Vec<u8>,
         out: &mut Vec<u8>,
     ) {
         body.clear();
         match self {
-            Self::Kvstore => kvstore::batch(keys, values, answer, body, out),
+            Self::Kvstore => kvstore::batch(keys, values, response, body, out),
             Self::Redis => redis::batch(keys, values, out),
             Self::Etcd => etcd::batch(keys, values, body, out),
         }
@@ -95,23 +95,24 @@ mod tests {
 
     /// Checks the headers of a request, and parses its body.
     fn body(request: &str) -> serde_json::Value {
-        let (head, body) = request.split_once("\r\n\r\n").unwrap();
+        let (headers, body) = request.split_once("\r\n\r\n").unwrap();
         assert!(
-            head.contains(&format!("Content-Length: {}", body.len())) && head.contains("Host: "),
-            "{head}"
+            headers.contains(&format!("Content-Length: {}", body.len()))
+                && headers.contains("Host: "),
+            "{headers}"
         );
         serde_json::from_str(body).unwrap()
     }
 
-    fn values() -> Values {
+    fn values() -> ValuePool {
         let mut random = SmallRng::seed_from_u64(1);
-        let mut values = Values::new(1_000, 7, &mut random);
+        let mut values = ValuePool::new(1_000, 7, &mut random);
         values.choose(&mut random);
         values
     }
 
     #[test]
-    fn keys_and_numbers_are_those_of_the_formatter() {
+    fn keys_and_numbers_match_standard_formatting() {
         for number in [0, 7, 10, 4_711, 999_999_999_999] {
             assert_eq!(text(|out| push_key(number, out)), crate::workload::key(number));
             assert_eq!(text(|out| push_number(number as usize, out)), number.to_string());
@@ -119,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn values_have_their_length_everywhere() {
+    fn all_values_have_the_configured_length() {
         let values = values();
         assert!((0..1_000).all(|number| values.nth(number).len() == 7));
         assert_ne!(values.nth(0), values.nth(1));
     }
 
     #[test]
-    fn kvstore_is_asked_by_path_and_json() {
+    fn kvstore_requests_use_paths_and_json() {
         assert!(
             text(|out| Dialect::Kvstore.get(7, &mut Vec::new(), out))
                 .starts_with("GET /kv-store/v1/kv/key:000000000007/ HTTP/1.1\r\n")
@@ -141,7 +142,7 @@ mod tests {
             "abc"
         );
         let batch = text(|out| {
-            Dialect::Kvstore.batch(&[1, 2], &values(), BatchAnswer::Minimal, &mut Vec::new(), out)
+            Dialect::Kvstore.batch(&[1, 2], &values(), BatchResponse::Minimal, &mut Vec::new(), out)
         });
         assert!(batch.contains("Prefer: return=minimal\r\n"), "{batch}");
         assert_eq!(body(&batch)["items"][1]["key"], "key:000000000002");
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_is_asked_in_base64() {
+    fn etcd_requests_use_base64() {
         let get = text(|out| Dialect::Etcd.get(7, &mut Vec::new(), out));
         assert!(get.starts_with("POST /v3/kv/range HTTP/1.1\r\n"), "{get}");
         assert_eq!(body(&get)["key"], "a2V5OjAwMDAwMDAwMDAwNw==");
@@ -163,13 +164,13 @@ mod tests {
             (&100.into(), &"AA==".into())
         );
         let batch = text(|out| {
-            Dialect::Etcd.batch(&[1, 7], &values(), BatchAnswer::Entries, &mut Vec::new(), out)
+            Dialect::Etcd.batch(&[1, 7], &values(), BatchResponse::Entries, &mut Vec::new(), out)
         });
         assert_eq!(body(&batch)["success"][1]["request_put"]["key"], "a2V5OjAwMDAwMDAwMDAwNw==");
     }
 
     #[test]
-    fn redis_is_asked_in_its_protocol() {
+    fn redis_requests_use_resp() {
         assert_eq!(
             text(|out| Dialect::Redis.get(7, &mut Vec::new(), out)),
             "*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000007\r\n"
@@ -177,7 +178,7 @@ mod tests {
         let put = text(|out| Dialect::Redis.put(7, b"abc", &mut Vec::new(), out));
         assert_eq!(put, "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$3\r\nabc\r\n");
         let batch = text(|out| {
-            Dialect::Redis.batch(&[1, 2], &values(), BatchAnswer::Entries, &mut Vec::new(), out)
+            Dialect::Redis.batch(&[1, 2], &values(), BatchResponse::Entries, &mut Vec::new(), out)
         });
         assert!(
             batch.starts_with("*5\r\n$4\r\nMSET\r\n$16\r\nkey:000000000001\r\n$7\r\n"),

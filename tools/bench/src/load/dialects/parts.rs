@@ -7,18 +7,18 @@ use rand::{Rng, rngs::SmallRng};
 use crate::workload::ALPHABET;
 
 /// Digits of a key's number.
-const DIGITS: usize = 12;
+const KEY_DIGITS: usize = 12;
 /// The end of the request line, and the first header.
 pub(super) const HOST: &[u8] = b" HTTP/1.1\r\nHost: 127.0.0.1\r\n";
 
 /// Random values, as slices of one random text.
-pub(in crate::load) struct Values {
+pub(in crate::load) struct ValuePool {
     text: Vec<u8>,
     bytes: usize,
-    at: usize,
+    offset: usize,
 }
 
-impl Values {
+impl ValuePool {
     pub(in crate::load) fn new(text_bytes: usize, bytes: usize, random: &mut SmallRng) -> Self {
         let letter = |random: &mut SmallRng| {
             ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or(b'A')
@@ -26,13 +26,13 @@ impl Values {
         Self {
             text: (0..text_bytes.max(bytes * 2)).map(|_| letter(random)).collect(),
             bytes,
-            at: 0,
+            offset: 0,
         }
     }
 
     /// Chooses new values at random.
     pub(in crate::load) fn choose(&mut self, random: &mut SmallRng) {
-        self.at = random.random_range(0..=self.text.len() - self.bytes);
+        self.offset = random.random_range(0..=self.text.len() - self.bytes);
     }
 
     pub(in crate::load) fn first(&self) -> &[u8] {
@@ -42,18 +42,18 @@ impl Values {
     /// The value of item `number` of a batch. Consecutive slices of the text, which wrap around at its end.
     pub(in crate::load) fn nth(&self, number: usize) -> &[u8] {
         let starts = self.text.len() - self.bytes + 1;
-        let start = (self.at + number * self.bytes) % starts;
-        self.text.get(stretch(start, self.bytes)).unwrap_or_default()
+        let start = (self.offset + number * self.bytes) % starts;
+        self.text.get(byte_range(start, self.bytes)).unwrap_or_default()
     }
 }
 
-const fn stretch(start: usize, bytes: usize) -> Range<usize> {
+const fn byte_range(start: usize, bytes: usize) -> Range<usize> {
     start..start + bytes
 }
 
 /// Appends a key in the format of `workload::key`, without the cost of formatting.
 pub(super) fn push_key(key: u64, out: &mut Vec<u8>) {
-    let (mut digits, mut rest) = ([b'0'; DIGITS], key);
+    let (mut digits, mut rest) = ([b'0'; KEY_DIGITS], key);
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (rest % 10) as u8;
         rest /= 10;
@@ -64,16 +64,16 @@ pub(super) fn push_key(key: u64, out: &mut Vec<u8>) {
 
 /// Appends a number in decimal.
 pub(super) fn push_number(number: usize, out: &mut Vec<u8>) {
-    let (mut digits, mut rest, mut at) = ([b'0'; 20], number, 0);
+    let (mut digits, mut rest, mut length) = ([b'0'; 20], number, 0);
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (rest % 10) as u8;
         rest /= 10;
-        at += 1;
+        length += 1;
         if rest == 0 {
             break;
         }
     }
-    out.extend_from_slice(digits.get(digits.len() - at..).unwrap_or_default());
+    out.extend_from_slice(digits.get(digits.len() - length..).unwrap_or_default());
 }
 
 /// Appends the last headers (`Content-Type`, `Content-Length`) and the JSON body.

@@ -1,6 +1,6 @@
 //! Encodes requests in the Redis protocol (RESP): GET, SET and MSET.
 
-use super::parts::{Values, push_key, push_number};
+use super::parts::{ValuePool, push_key, push_number};
 
 pub(super) fn get(key: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
@@ -13,7 +13,7 @@ pub(super) fn put(key: u64, value: &[u8], out: &mut Vec<u8>) {
     push_part(value, out);
 }
 
-pub(super) fn batch(keys: &[u64], values: &Values, out: &mut Vec<u8>) {
+pub(super) fn batch(keys: &[u64], values: &ValuePool, out: &mut Vec<u8>) {
     out.push(b'*');
     push_number(keys.len() * 2 + 1, out);
     out.extend_from_slice(b"\r\n$4\r\nMSET\r\n");

@@ -4,10 +4,10 @@
 use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use kvstore_testkit::{Postgres, PostgresOptions, Redis, Syncing};
+use kvstore_testkit::{Postgres, PostgresOptions, Redis, SyncMode};
 use tokio::task::block_in_place;
 
-use super::super::{bench::Bench, servers};
+use super::super::{bench::StandardBench, servers};
 use crate::{
     kvstore::{Kvstore, Setup},
     load::pgbench::Pgbench,
@@ -31,18 +31,26 @@ pub(super) struct Deployment {
     postgres: Postgres,
     /// pgbench's database.
     database: String,
-    work: PathBuf,
+    work_dir: PathBuf,
 }
 
 impl Deployment {
-    pub(super) async fn start(bench: &Bench<'_>) -> Result<Self> {
+    pub(super) async fn start(bench: &StandardBench<'_>) -> Result<Self> {
         let postgres = block_in_place(start_postgres)?;
         let cache = block_in_place(|| Redis::start(&[]))?;
-        let database = block_in_place(|| table_of_pgbench(&postgres))?;
+        let database = block_in_place(|| create_pgbench_database(&postgres))?;
         let plain = node(bench, &postgres, None).await?;
         let cached = node(bench, &postgres, Some(&cache)).await?;
-        let redis = peers::redis::Redis::start(bench.work).await?;
-        Ok(Self { plain, cached, redis, cache, postgres, database, work: bench.work.to_owned() })
+        let redis = peers::redis::Redis::start(bench.work_dir).await?;
+        Ok(Self {
+            plain,
+            cached,
+            redis,
+            cache,
+            postgres,
+            database,
+            work_dir: bench.work_dir.to_owned(),
+        })
     }
 
     /// pgbench with a script. It connects over TCP, as kvstore does.
@@ -57,7 +65,7 @@ impl Deployment {
             database: self.database.clone(),
             script,
             keys: keys(),
-            work: self.work.clone(),
+            work_dir: self.work_dir.clone(),
         }
     }
 
@@ -83,15 +91,15 @@ impl Deployment {
 }
 
 fn start_postgres() -> Result<Postgres> {
-    let folder = std::env::temp_dir();
+    let directory = std::env::temp_dir();
     ensure!(
-        !is_in_memory(&folder)?,
+        !is_in_memory(&directory)?,
         "{} is in memory; let TMPDIR name a folder on a disk",
-        folder.display()
+        directory.display()
     );
     let settings = vec![("max_connections".into(), CONNECTIONS_MAX.into())];
     let postgres =
-        Postgres::start(PostgresOptions { syncing: Syncing::On, settings, certificate: None })?;
+        Postgres::start(PostgresOptions { sync_mode: SyncMode::On, settings, certificate: None })?;
     for setting in ["fsync", "synchronous_commit", "full_page_writes"] {
         let value = postgres.sql("postgres", &format!("SHOW {setting}"))?;
         ensure!(value == "on", "PostgreSQL runs with {setting} = {value}");
@@ -100,19 +108,23 @@ fn start_postgres() -> Result<Postgres> {
 }
 
 /// Starts a kvstore node with a database of its own, and loads the keys.
-async fn node(bench: &Bench<'_>, postgres: &Postgres, cache: Option<&Redis>) -> Result<Kvstore> {
+async fn node(
+    bench: &StandardBench<'_>,
+    postgres: &Postgres,
+    cache: Option<&Redis>,
+) -> Result<Kvstore> {
     let url = block_in_place(|| postgres.database())?;
     let name = url.rsplit('/').next().unwrap_or_default().to_owned();
     let mut settings =
         vec![("KVSTORE_STORAGE", "postgres".to_owned()), ("KVSTORE_DATABASE_URL", url)];
     settings.extend(cache.map(|cache| ("REDIS_URL", cache.url())));
-    let server = servers::loaded(Setup { settings, ..bench.setup() }).await?;
+    let server = servers::start_loaded(Setup { settings, ..bench.setup() }).await?;
     server.check_operations(keys(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
     block_in_place(|| vacuum(postgres, &name, "kv"))?;
     Ok(server)
 }
 
-fn table_of_pgbench(postgres: &Postgres) -> Result<String> {
+fn create_pgbench_database(postgres: &Postgres) -> Result<String> {
     let url = postgres.database()?;
     let database = url.rsplit('/').next().context("a database")?.to_owned();
     postgres.sql(&database, PLAIN_TABLE)?;

@@ -6,15 +6,15 @@ mod deployment;
 use anyhow::{Context, Result};
 
 use self::deployment::{Deployment, hits, metric};
-use super::{bench::Bench, closed_loops::plan};
+use super::{bench::StandardBench, closed_loops::plan};
 use crate::{
     load::{
-        BatchAnswer, Keys, Load, Operation, Pace,
-        redis_benchmark::{RedisBenchmark, Test},
+        BatchResponse, KeyDistribution, Load, Operation, Pace,
+        redis_benchmark::{RedisBenchmark, RedisBenchmarkTest},
     },
     progress::progress,
-    report::{Report, Unit},
-    rounds::{Contender, Runner, alternate, on_each},
+    report::{RateUnit, Report},
+    rounds::{Contender, Runner, on_each, run_interleaved},
     targets::{self, Target},
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, keys},
 };
@@ -33,7 +33,7 @@ const CONNECTIONS: usize = 64;
 /// The cached GET reads one key in ten, so that the cache warms up quickly.
 const CACHED_ONE_IN: u64 = 10;
 /// The minimum hit rate of the cached GET.
-const HITS_MIN: f64 = 0.95;
+const HIT_RATE_MIN: f64 = 0.95;
 
 const PLAIN: &str = "kvstore";
 const CACHED: &str = "kvstore, cache";
@@ -49,7 +49,7 @@ const PAGE: &str = "PostgreSQL: page of 100";
 const MIX_HALF: &str = "PostgreSQL: 50 % GET, 50 % PUT, zipfian keys";
 const MIX_READS: &str = "PostgreSQL: 95 % GET, 5 % PUT, zipfian keys";
 
-const ITEMS: Unit = Unit { name: "items", per_request: BATCH_ITEMS as f64 };
+const ITEMS: RateUnit = RateUnit { name: "items", per_request: BATCH_ITEMS as f64 };
 
 const SELECT: &str = "\\set n random(0, :keys - 1)\nSELECT value FROM plain WHERE key = 'key:' || lpad(:n::text, 12, '0');\n";
 const SELECT_PAGE: &str = "\\set n random(0, :keys - 101)\n\
@@ -69,14 +69,14 @@ const UPSERT: &str = upsert!("\\set n random(0, :keys - 1)\n");
 const UPSERT_HOT: &str = upsert!("\\set n :hot\n");
 
 /// Measures the group, and compares the results with its targets.
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
     let deployment = Deployment::start(bench).await?;
     let hits = measure_cached(bench, &deployment, report).await?;
     for mut contenders in contenders(&deployment) {
-        alternate(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
+        run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
     }
     deployment.check().await?;
-    judge(&hits, report)?;
+    evaluate_targets(&hits, report)?;
     deployment.stop().await
 }
 
@@ -86,13 +86,13 @@ fn pgbench(load: &str, deployment: &Deployment, script: &'static str) -> Contend
 
 /// Measures GET with a warm cache. Returns the hit rate as text for the report.
 async fn measure_cached(
-    bench: &Bench<'_>,
+    bench: &StandardBench<'_>,
     deployment: &Deployment,
     report: &mut Report,
 ) -> Result<String> {
     progress!("{CACHED}: warming up the cache");
     let working_set = keys() / CACHED_ONE_IN;
-    let fill = plan(Operation::Get, Keys::Cycle(working_set));
+    let fill = plan(Operation::Get, KeyDistribution::Cycle(working_set));
     let load = Load {
         server: deployment.cached.server(),
         plan: fill,
@@ -100,24 +100,27 @@ async fn measure_cached(
         pace: Pace::Closed,
     };
     let (mut filled, mut tries) = (0.0, 0);
-    while filled < working_set as f64 * HITS_MIN && tries < 20 {
+    while filled < working_set as f64 * HIT_RATE_MIN && tries < 20 {
         load.run_for(bench.schedule.time).await?;
         filled = metric(&deployment.cached, "kvstore_cache_fills_total").await?;
         tries += 1;
     }
-    let get = plan(Operation::Get, Keys::Uniform(working_set));
+    let get = plan(Operation::Get, KeyDistribution::Uniform(working_set));
     let mut contenders = on_each(CACHED_GET, get, &[(CACHED, deployment.cached.server())]);
-    let redis = RedisBenchmark::new(deployment.redis.server(), Test::RandomGet);
+    let redis = RedisBenchmark::new(deployment.redis.server(), RedisBenchmarkTest::RandomGet);
     contenders.push(Contender::new(REDIS_BENCHMARK, CACHED_GET, Runner::Redis(redis)));
     let before = hits(&deployment.cached).await?;
-    alternate(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
+    run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
     let after = hits(&deployment.cached).await?;
-    let share = (after.0 - before.0) / (after.1 - before.1).max(1.0);
+    let hit_rate = (after.0 - before.0) / (after.1 - before.1).max(1.0);
     // A smoke test only shows that there are hits.
-    if share < if bench.is_quick() { 0.01 } else { HITS_MIN } {
-        report.miss(CACHED_GET, format!("{:.0} % of the reads were hits", share * 100.0));
+    if hit_rate < if bench.is_quick() { 0.01 } else { HIT_RATE_MIN } {
+        report.record_skipped(
+            CACHED_GET,
+            format!("{:.0} % of the reads were hits", hit_rate * 100.0),
+        );
     }
-    Ok(format!("; {:.1} % of all reads were hits", share * 100.0))
+    Ok(format!("; {:.1} % of all reads were hits", hit_rate * 100.0))
 }
 
 /// The workloads of the group, each with the servers that run it.
@@ -128,19 +131,21 @@ fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
         contenders.push(other);
         contenders
     };
-    let random = Keys::Uniform(keys());
+    let random = KeyDistribution::Uniform(keys());
     let page = plan(
         Operation::Page { entries: PAGE_ENTRIES },
-        Keys::Uniform(keys() - PAGE_ENTRIES as u64),
+        KeyDistribution::Uniform(keys() - PAGE_ENTRIES as u64),
     );
-    let batch = plan(Operation::Batch { items: BATCH_ITEMS, answer: BatchAnswer::Entries }, random);
+    let batch =
+        plan(Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Entries }, random);
     let batches = Contender {
         peer: PLAIN,
         load: BATCH.to_owned(),
         unit: ITEMS,
-        runner: Runner::Own(plain.1, batch),
+        runner: Runner::BuiltIn(plain.1, batch),
     };
-    let mix = |reads_percent| plan(Operation::Mix { reads_percent }, Keys::Zipfian(keys()));
+    let mix =
+        |reads_percent| plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(keys()));
     vec![
         with(
             on_each(GET, plan(Operation::Get, random), &[plain]),
@@ -148,7 +153,7 @@ fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
         ),
         with(on_each(PUT, plan(Operation::Put, random), &both), pgbench(PUT, deployment, UPSERT)),
         with(
-            on_each(HOT_PUT, plan(Operation::Put, Keys::One(HOT_KEY)), &[plain]),
+            on_each(HOT_PUT, plan(Operation::Put, KeyDistribution::One(HOT_KEY)), &[plain]),
             pgbench(HOT_PUT, deployment, UPSERT_HOT),
         ),
         vec![batches, pgbench(BATCH, deployment, UPSERT)],
@@ -158,7 +163,7 @@ fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
     ]
 }
 
-fn judge(hits: &str, report: &mut Report) -> Result<()> {
+fn evaluate_targets(hits: &str, report: &mut Report) -> Result<()> {
     let ratios = [
         (targets::POSTGRES_GET, GET, PLAIN, PGBENCH),
         (targets::POSTGRES_CACHED_GET, CACHED_GET, CACHED, REDIS_BENCHMARK),
@@ -167,17 +172,17 @@ fn judge(hits: &str, report: &mut Report) -> Result<()> {
         (targets::POSTGRES_HOT_PUT, HOT_PUT, PLAIN, PGBENCH),
     ];
     for (target, load, ours, theirs) in ratios {
-        let of = |ours: &str| {
+        let ratio_for = |ours: &str| {
             let ratio = report.ratio(load, [ours, theirs], CONNECTIONS);
             ratio.with_context(|| format!("{load} was not measured on both {ours} and {theirs}"))
         };
-        let ratio = of(ours)?;
-        let aside = match load {
+        let ratio = ratio_for(ours)?;
+        let note = match load {
             CACHED_GET => hits.to_owned(),
-            PUT => format!("; {:.3} x behind a cache", of(CACHED)?.median()),
+            PUT => format!("; {:.3} x behind a cache", ratio_for(CACHED)?.median()),
             _ => String::new(),
         };
-        report.judge(target, ratio.median(), format!("{ratio}{aside}"));
+        report.evaluate(target, ratio.median(), format!("{ratio}{note}"));
     }
     Ok(())
 }

@@ -10,9 +10,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_conformance::{Fixture, START, Stop};
+use kvstore_conformance::{CaseError, Fixture, START};
 use kvstore_embedded::open_memory;
-use kvstore_storage::{Budget, Checkpoint, Held, ManualClock, Reason, Status, Store, StoreError};
+use kvstore_storage::{
+    Budget, Checkpoint, ManualClock, Reason, Reserved, Status, Store, StoreError,
+};
 use kvstore_types::{
     Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page,
     Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch,
@@ -21,18 +23,18 @@ use tokio::sync::Mutex;
 
 /// What is wrong with a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum StoreFault {
     None,
     DropsEveryThirdPut,
-    ReadsFromAnOldCopy,
+    ServesStaleReads,
     SplitsBatches,
     ShowsHalfABatch,
     ChecksConditionsBeforeOrdering,
     IgnoresConditions,
-    NamesOneFailedItem,
+    ReportsOnlyOneFailedItem,
     UsesTheVersionAsRevision,
-    RenewsCreationTimes,
-    AppliesDeletesOfNothing,
+    ResetsCreationTimes,
+    AppliesDeletesOfMissingKeys,
     ForgetsMediaTypes,
     WritesWhatItChecks,
     RepeatsTheCursor,
@@ -44,15 +46,15 @@ pub(super) enum Fault {
     ExcludesTheEnd,
     ScansKeyByKey,
     ReadsManyOneByOne,
-    SortsReadsOfMany,
+    SortsMultiKeyReads,
     ForgetsTheLengthInHeaders,
-    CutsLargeValues,
-    IgnoresTimesToLive,
+    TruncatesLargeValues,
+    IgnoresTtls,
     KeepsAnEarlierExpiry,
     IgnoresIdempotencyKeys,
     RemembersFailures,
-    RemembersForEver,
-    CallsRefusalsUnknown,
+    RemembersForever,
+    ReportsRejectionsAsUnknown,
     LosesEverythingAtReopening,
     LosesEverythingInACrash,
     RestoresAsIfWrittenNow,
@@ -60,15 +62,15 @@ pub(super) enum Fault {
 
 /// The specification on a clock of its own, behind a fault.
 pub(super) struct FaultyFixture {
-    fault: Fault,
+    fault: StoreFault,
     clock: Arc<ManualClock>,
     store: Arc<dyn Store>,
 }
 
 impl FaultyFixture {
-    pub(super) fn of(fault: Fault) -> Arc<Self> {
+    pub(super) fn of(fault: StoreFault) -> Arc<Self> {
         let clock = Arc::new(ManualClock::at(START));
-        let store = Arc::new(Faulty::on(clock.clone(), fault));
+        let store = Arc::new(StoreWithFault::on(clock.clone(), fault));
         Arc::new(Self { fault, clock, store })
     }
 }
@@ -83,44 +85,47 @@ impl Fixture for FaultyFixture {
         &self.clock
     }
 
-    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         Ok(Arc::clone(&self.store))
     }
 
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
-        let empty = || Arc::new(Faulty::on(self.clock.clone(), self.fault)) as Arc<dyn Store>;
-        Ok((self.fault == Fault::LosesEverythingAtReopening).then(empty))
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
+        let empty =
+            || Arc::new(StoreWithFault::on(self.clock.clone(), self.fault)) as Arc<dyn Store>;
+        Ok((self.fault == StoreFault::LosesEverythingAtReopening).then(empty))
     }
 
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
-        let empty = || Arc::new(Faulty::on(self.clock.clone(), self.fault)) as Arc<dyn Store>;
-        Ok((self.fault == Fault::LosesEverythingInACrash).then(empty))
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
+        let empty =
+            || Arc::new(StoreWithFault::on(self.clock.clone(), self.fault)) as Arc<dyn Store>;
+        Ok((self.fault == StoreFault::LosesEverythingInACrash).then(empty))
     }
 }
 
-struct Faulty {
-    fault: Fault,
+struct StoreWithFault {
+    fault: StoreFault,
     inner: Arc<dyn Store>,
     writes: AtomicUsize,
     old: Mutex<HashMap<Key, Option<Entry>>>,
     remembered: Mutex<HashMap<String, Outcome>>,
     /// Items of a batch that are not shown yet.
-    late: Mutex<()>,
+    partial_batch_lock: Mutex<()>,
 }
 
-impl Faulty {
-    fn on(clock: Arc<ManualClock>, fault: Fault) -> Self {
+impl StoreWithFault {
+    fn on(clock: Arc<ManualClock>, fault: StoreFault) -> Self {
         let inner = open_memory(clock, None).expect("a thread for the committer");
-        let (old, remembered, late) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { fault, inner, writes: AtomicUsize::new(0), old, remembered, late }
+        let (old, remembered, partial_batch_lock) =
+            (Mutex::default(), Mutex::default(), Mutex::default());
+        Self { fault, inner, writes: AtomicUsize::new(0), old, remembered, partial_batch_lock }
     }
 
-    fn has(&self, fault: Fault) -> bool {
+    fn has(&self, fault: StoreFault) -> bool {
         self.fault == fault
     }
 
     /// Lets the writers of a case get in between two steps that a correct store does as one.
-    async fn dawdle(&self) {
+    async fn yield_to_writers(&self) {
         let before = self.inner.applied_revision();
         for _ in 0..2_000 {
             if self.inner.applied_revision() != before {
@@ -130,22 +135,22 @@ impl Faulty {
         }
     }
 
-    fn spoil_header(&self, header: &mut Header) {
+    fn distort_header(&self, header: &mut Header) {
         match self.fault {
-            Fault::UsesTheVersionAsRevision => header.revision = Revision(header.version),
-            Fault::RenewsCreationTimes => header.created_at = header.updated_at,
+            StoreFault::UsesTheVersionAsRevision => header.revision = Revision(header.version),
+            StoreFault::ResetsCreationTimes => header.created_at = header.updated_at,
             _ => {}
         }
     }
 
-    fn spoil(&self, mut entry: Entry, projection: Projection) -> Entry {
-        self.spoil_header(&mut entry.header);
-        if self.has(Fault::ForgetsMediaTypes) {
+    fn distort_entry(&self, mut entry: Entry, projection: Projection) -> Entry {
+        self.distort_header(&mut entry.header);
+        if self.has(StoreFault::ForgetsMediaTypes) {
             entry.media_type = None;
         }
         match &mut entry.value {
-            Some(value) if self.has(Fault::CutsLargeValues) => value.truncate(4096),
-            None if self.has(Fault::ForgetsTheLengthInHeaders)
+            Some(value) if self.has(StoreFault::TruncatesLargeValues) => value.truncate(4096),
+            None if self.has(StoreFault::ForgetsTheLengthInHeaders)
                 && projection == Projection::Header =>
             {
                 entry.header.value_len = 0
@@ -155,41 +160,43 @@ impl Faulty {
         entry
     }
 
-    fn spoil_applied(&self, mut done: Applied) -> Applied {
-        for item in &mut done.items {
+    fn distort_applied(&self, mut result: Applied) -> Applied {
+        for item in &mut result.items {
             if let Some(header) = &mut item.header {
-                self.spoil_header(header);
+                self.distort_header(header);
             }
         }
-        if self.has(Fault::UsesTheVersionAsRevision)
-            && let Some(header) = done.items.iter().find_map(|item| item.header)
+        if self.has(StoreFault::UsesTheVersionAsRevision)
+            && let Some(header) = result.items.iter().find_map(|item| item.header)
         {
-            done.revision = header.revision;
+            result.revision = header.revision;
         }
-        done
+        result
     }
 
     /// The batch as the faulty store understands it.
-    async fn spoil_items(&self, items: &[Item]) -> Result<Vec<Item>, StoreError> {
-        let mut spoilt = items.to_vec();
-        for item in &mut spoilt {
+    async fn distort_items(&self, items: &[Item]) -> Result<Vec<Item>, StoreError> {
+        let mut distorted = items.to_vec();
+        for item in &mut distorted {
             let current = self
                 .inner
                 .read(&item.key, Projection::Header, Consistency::Linearizable)
                 .await?
                 .map(|entry| entry.header);
-            if self.has(Fault::IgnoresConditions) || self.has(Fault::ChecksConditionsBeforeOrdering)
+            if self.has(StoreFault::IgnoresConditions)
+                || self.has(StoreFault::ChecksConditionsBeforeOrdering)
             {
                 item.condition = None;
             }
             // What callers hold is the version of the key: find the revision that it stands for, in whichever life.
-            if self.has(Fault::UsesTheVersionAsRevision)
-                && let (Some(Condition::Revision(told)), Some(header)) = (item.condition, current)
-                && told.0 == header.version
+            if self.has(StoreFault::UsesTheVersionAsRevision)
+                && let (Some(Condition::Revision(expected)), Some(header)) =
+                    (item.condition, current)
+                && expected.0 == header.version
             {
                 item.condition = Some(Condition::Revision(header.revision));
             }
-            if self.has(Fault::WritesWhatItChecks)
+            if self.has(StoreFault::WritesWhatItChecks)
                 && item.mutation == Mutation::Check
                 && let Some(entry) =
                     self.inner.read(&item.key, Projection::Full, Consistency::Linearizable).await?
@@ -197,10 +204,10 @@ impl Faulty {
                 item.mutation = Mutation::Update { value: entry.value.unwrap_or_default().into() };
             }
             if let Mutation::Put { ttl, .. } = &mut item.mutation {
-                if self.has(Fault::IgnoresTimesToLive) {
+                if self.has(StoreFault::IgnoresTtls) {
                     *ttl = None;
                 }
-                if self.has(Fault::KeepsAnEarlierExpiry)
+                if self.has(StoreFault::KeepsAnEarlierExpiry)
                     && let (None, Some(header)) = (&ttl, current)
                     && let Some(at) = header.expires_at
                 {
@@ -209,7 +216,7 @@ impl Faulty {
                 }
             }
         }
-        Ok(spoilt)
+        Ok(distorted)
     }
 
     async fn condition_fails_now(&self, items: &[Item]) -> Result<bool, StoreError> {
@@ -227,65 +234,68 @@ impl Faulty {
     }
 
     /// Writes the items one by one, each as a batch of its own, and answers as if they had been one.
-    async fn write_apart(&self, batch: &WriteBatch) -> Result<Outcome, StoreError> {
+    async fn write_separately(&self, batch: &WriteBatch) -> Result<Outcome, StoreError> {
         let mut together: Option<Applied> = None;
         for item in batch.items() {
             match self.inner.write(Arc::new(WriteBatch::one(item.clone(), None))).await? {
-                Outcome::Applied(done) => match &mut together {
-                    None => together = Some(done),
-                    Some(all) => all.items.extend(done.items),
+                Outcome::Applied(result) => match &mut together {
+                    None => together = Some(result),
+                    Some(all) => all.items.extend(result.items),
                 },
                 Outcome::Unchanged => {}
                 other => return Ok(other),
             }
-            self.dawdle_if_half().await;
+            self.yield_if_showing_partial_batches().await;
         }
         Ok(together.map_or(Outcome::Unchanged, Outcome::Applied))
     }
 
-    async fn dawdle_if_half(&self) {
-        if self.has(Fault::ShowsHalfABatch) {
+    async fn yield_if_showing_partial_batches(&self) {
+        if self.has(StoreFault::ShowsHalfABatch) {
             for _ in 0..20 {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    async fn write_spoilt(&self, batch: &Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let _one_at_a_time =
-            if self.has(Fault::ShowsHalfABatch) { Some(self.late.lock().await) } else { None };
-        if self.has(Fault::ChecksConditionsBeforeOrdering) {
+    async fn write_distorted(&self, batch: &Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        let _one_at_a_time = if self.has(StoreFault::ShowsHalfABatch) {
+            Some(self.partial_batch_lock.lock().await)
+        } else {
+            None
+        };
+        if self.has(StoreFault::ChecksConditionsBeforeOrdering) {
             if self.condition_fails_now(batch.items()).await? {
                 return self.inner.write(Arc::clone(batch)).await;
             }
             tokio::task::yield_now().await;
         }
-        let items = self.spoil_items(batch.items()).await?;
+        let items = self.distort_items(batch.items()).await?;
         let idempotency = batch
             .idempotency()
-            .filter(|_| !self.has(Fault::IgnoresIdempotencyKeys))
+            .filter(|_| !self.has(StoreFault::IgnoresIdempotencyKeys))
             .map(|(key, _)| key.clone());
-        let spoilt = Arc::new(
+        let distorted = Arc::new(
             WriteBatch::new(items, idempotency).expect("as valid as the batch that it is made of"),
         );
-        let apart = self.has(Fault::SplitsBatches) || self.has(Fault::ShowsHalfABatch);
-        let outcome = if apart && spoilt.items().len() > 1 {
-            self.write_apart(&spoilt).await?
+        let is_split = self.has(StoreFault::SplitsBatches) || self.has(StoreFault::ShowsHalfABatch);
+        let outcome = if is_split && distorted.items().len() > 1 {
+            self.write_separately(&distorted).await?
         } else {
-            self.inner.write(spoilt).await?
+            self.inner.write(distorted).await?
         };
         Ok(match outcome {
-            Outcome::Applied(done) => Outcome::Applied(self.spoil_applied(done)),
+            Outcome::Applied(result) => Outcome::Applied(self.distort_applied(result)),
             Outcome::ConditionFailed(mut failed) => {
-                if self.has(Fault::NamesOneFailedItem) {
+                if self.has(StoreFault::ReportsOnlyOneFailedItem) {
                     failed.truncate(1);
                 }
                 for current in failed.iter_mut().filter_map(|item| item.current.as_mut()) {
-                    self.spoil_header(current);
+                    self.distort_header(current);
                 }
                 Outcome::ConditionFailed(failed)
             }
-            Outcome::Unchanged if self.has(Fault::AppliesDeletesOfNothing) => {
+            Outcome::Unchanged if self.has(StoreFault::AppliesDeletesOfMissingKeys) => {
                 let item = kvstore_types::ItemOutcome { kind: Kind::Missing, header: None };
                 let items = vec![item; batch.items().len()];
                 Outcome::Applied(Applied {
@@ -306,7 +316,7 @@ impl Faulty {
         else {
             return Ok(None);
         };
-        if !self.has(Fault::DropsEveryThirdPut)
+        if !self.has(StoreFault::DropsEveryThirdPut)
             || !self.writes.fetch_add(1, Ordering::SeqCst).is_multiple_of(3)
         {
             return Ok(None);
@@ -336,31 +346,33 @@ impl Faulty {
         })))
     }
 
-    fn name_of(batch: &WriteBatch) -> Option<String> {
+    fn request_id(batch: &WriteBatch) -> Option<String> {
         batch.idempotency().map(|(key, hash)| format!("{} {:?}", key.as_str(), hash.0))
     }
 
     async fn remembered(&self, batch: &WriteBatch) -> Option<Outcome> {
-        let outcome = self.remembered.lock().await.get(&Self::name_of(batch)?).cloned();
+        let outcome = self.remembered.lock().await.get(&Self::request_id(batch)?).cloned();
         match outcome? {
-            Outcome::Applied(done) => Some(Outcome::Applied(Applied { replayed: true, ..done })),
+            Outcome::Applied(result) => {
+                Some(Outcome::Applied(Applied { replayed: true, ..result }))
+            }
             other => Some(other),
         }
     }
 
     async fn remember(&self, batch: &WriteBatch, outcome: &Outcome) {
         let applied = matches!(outcome, Outcome::Applied(_));
-        if let Some(name) = Self::name_of(batch)
-            && ((self.has(Fault::RemembersFailures) && !applied)
-                || (self.has(Fault::RemembersForEver) && applied))
+        if let Some(name) = Self::request_id(batch)
+            && ((self.has(StoreFault::RemembersFailures) && !applied)
+                || (self.has(StoreFault::RemembersForever) && applied))
         {
             self.remembered.lock().await.insert(name, outcome.clone());
         }
     }
 
-    fn spoil_page(&self, mut page: Page, scan: &RangeQuery) -> Page {
+    fn distort_page(&self, mut page: Page, scan: &RangeQuery) -> Page {
         match self.fault {
-            Fault::OrdersByUtf16 => {
+            StoreFault::OrdersByUtf16 => {
                 page.entries.sort_by(|a, b| {
                     a.key.as_str().encode_utf16().cmp(b.key.as_str().encode_utf16())
                 });
@@ -368,18 +380,18 @@ impl Faulty {
                     page.entries.reverse();
                 }
             }
-            Fault::ExcludesTheEnd => {
+            StoreFault::ExcludesTheEnd => {
                 let end = scan.range.upper();
                 page.entries.retain(|entry| Some([entry.key.as_bytes(), &[0]].concat()) != end);
             }
-            Fault::RepeatsTheCursor if page.next.is_some() && page.entries.len() > 1 => {
+            StoreFault::RepeatsTheCursor if page.next.is_some() && page.entries.len() > 1 => {
                 page.next = page.entries.iter().rev().nth(1).map(|entry| entry.key.clone());
             }
-            Fault::SkipsAfterTheCursor if scan.after.is_some() && !page.entries.is_empty() => {
+            StoreFault::SkipsAfterTheCursor if scan.after.is_some() && !page.entries.is_empty() => {
                 drop(page.entries.remove(0))
             }
-            Fault::EndsAfterOnePage => page.next = None,
-            Fault::AlwaysHasANext => {
+            StoreFault::EndsAfterOnePage => page.next = None,
+            StoreFault::AlwaysHasANext => {
                 page.next = page.next.or_else(|| page.entries.last().map(|entry| entry.key.clone()))
             }
             _ => {}
@@ -389,7 +401,7 @@ impl Faulty {
 }
 
 #[async_trait]
-impl Store for Faulty {
+impl Store for StoreWithFault {
     async fn read(
         &self,
         key: &Key,
@@ -400,8 +412,8 @@ impl Store for Faulty {
             .inner
             .read(key, projection, consistency)
             .await?
-            .map(|entry| self.spoil(entry, projection));
-        if self.has(Fault::ReadsFromAnOldCopy) && projection == Projection::Full {
+            .map(|entry| self.distort_entry(entry, projection));
+        if self.has(StoreFault::ServesStaleReads) && projection == Projection::Full {
             return Ok(self.old.lock().await.entry(key.clone()).or_insert(entry).clone());
         }
         Ok(entry)
@@ -411,34 +423,39 @@ impl Store for Faulty {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
-        if self.has(Fault::ReadsManyOneByOne) {
+    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+        if self.has(StoreFault::ReadsManyOneByOne) {
             let mut found = Vec::new();
             for key in keys {
                 found.push(self.inner.read(key, Projection::Full, consistency).await?);
-                self.dawdle().await;
+                self.yield_to_writers().await;
             }
-            return Ok(Held { value: found, share: Budget::default().nothing() });
+            return Ok(Reserved {
+                value: found,
+                reservation: Budget::default().empty_reservation(),
+            });
         }
         let mut keys = keys.to_vec();
-        if self.has(Fault::SortsReadsOfMany) {
+        if self.has(StoreFault::SortsMultiKeyReads) {
             keys.sort();
         }
-        let Held { value: found, share } = self.inner.read_many(&keys, consistency).await?;
+        let Reserved { value: found, reservation: share } =
+            self.inner.read_many(&keys, consistency).await?;
         let value = found
             .into_iter()
-            .map(|entry| entry.map(|entry| self.spoil(entry, Projection::Full)))
+            .map(|entry| entry.map(|entry| self.distort_entry(entry, Projection::Full)))
             .collect();
-        Ok(Held { value, share })
+        Ok(Reserved { value, reservation: share })
     }
 
     async fn read_range(
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Held<Page>, StoreError> {
-        let Held { value: mut page, share } = self.inner.read_range(scan, consistency).await?;
-        if self.has(Fault::JoinsPages)
+    ) -> Result<Reserved<Page>, StoreError> {
+        let Reserved { value: mut page, reservation: share } =
+            self.inner.read_range(scan, consistency).await?;
+        if self.has(StoreFault::JoinsPages)
             && let Some(next) = page.next.take()
         {
             let more = self
@@ -449,17 +466,20 @@ impl Store for Faulty {
             page.entries.extend(more.entries);
             page.next = more.next;
         }
-        if self.has(Fault::ScansKeyByKey) {
-            self.dawdle().await;
+        if self.has(StoreFault::ScansKeyByKey) {
+            self.yield_to_writers().await;
             let mut entries = Vec::new();
             for entry in page.entries {
                 entries.extend(self.inner.read(&entry.key, scan.projection, consistency).await?);
             }
             page.entries = entries;
         }
-        page.entries =
-            page.entries.into_iter().map(|entry| self.spoil(entry, scan.projection)).collect();
-        Ok(Held { value: self.spoil_page(page, scan), share })
+        page.entries = page
+            .entries
+            .into_iter()
+            .map(|entry| self.distort_entry(entry, scan.projection))
+            .collect();
+        Ok(Reserved { value: self.distort_page(page, scan), reservation: share })
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
@@ -469,8 +489,8 @@ impl Store for Faulty {
         if let Some(outcome) = self.drop_put(&batch).await? {
             return Ok(outcome);
         }
-        let outcome = match self.write_spoilt(&batch).await {
-            Err(error) if self.has(Fault::CallsRefusalsUnknown) => {
+        let outcome = match self.write_distorted(&batch).await {
+            Err(error) if self.has(StoreFault::ReportsRejectionsAsUnknown) => {
                 return Err(Reason::StoreFailed.outcome_unknown(error));
             }
             outcome => outcome?,
@@ -484,7 +504,7 @@ impl Store for Faulty {
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        if self.has(Fault::RestoresAsIfWrittenNow) {
+        if self.has(StoreFault::RestoresAsIfWrittenNow) {
             let items = batch.items().iter().map(|item| Item {
                 key: item.key.clone(),
                 mutation: Mutation::Put { value: item.value.clone(), ttl: None },

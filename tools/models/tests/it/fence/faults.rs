@@ -2,33 +2,35 @@
 
 use super::{
     Flaw,
-    protocol::{Action, Fenced},
-    state::{Data, Fence, NODES, Read, Row, State, Write},
+    protocol::{Action, FenceModel},
+    state::{Fence, FenceRow, NODES, ReadState, RedisData, State, WriteState},
 };
 
-impl Fenced {
+impl FenceModel {
     /// A standby takes over that has nothing but what was there at first. That takes longer than a lease lasts.
     pub(super) fn fail_over(&self, state: &mut State) -> Option<()> {
         if state.fence.server > 0 {
             return None;
         }
-        let first = State::first(0, 0);
+        let initial = State::initial(0, 0);
         state.faults_left -= 1;
         (state.value, state.fence, state.rows) =
-            (first.value, Fence { server: 1, ..first.fence }, [Row::Missing; NODES]);
+            (initial.value, Fence { server: 1, ..initial.fence }, [FenceRow::Missing; NODES]);
         for node in &mut state.nodes {
-            node.leased = false;
-            if let Read::Asked { floor, .. } | Read::Answered { floor, .. } = &mut node.read {
-                *floor = 0;
+            node.has_lease = false;
+            if let ReadState::LookupSent { min_value, .. }
+            | ReadState::ReplySent { min_value, .. } = &mut node.read
+            {
+                *min_value = 0;
             }
         }
-        if self.flaw != Flaw::WritesUnderTheCoverOfAnotherServer {
+        if self.flaw != Flaw::TrustsProtectionFromPreviousServer {
             // What was under way is refused there.
             for write in &mut state.writes {
-                if let Some((_, cover)) = write.under_way() {
-                    *write = Write::Acknowledged { marked: cover };
-                } else if matches!(write, Write::Uncovered { .. }) {
-                    *write = Write::Ended;
+                if let Some((_, protected_by)) = write.in_flight() {
+                    *write = WriteState::Acknowledged { marker_instance: protected_by };
+                } else if matches!(write, WriteState::Unprotected { .. }) {
+                    *write = WriteState::Finished;
                 }
             }
         }
@@ -41,20 +43,20 @@ pub(super) fn break_redis(state: &mut State, action: Action) -> Option<()> {
     match action {
         Action::Flush => {
             state.faults_left -= 1;
-            state.redis[0].data = Data::default();
+            state.redis[0].data = RedisData::default();
         }
         Action::Restart => {
             state.faults_left -= 1;
-            state.redis[0].run += 1;
-            state.redis[0].data = state.disk.unwrap_or_default();
+            state.redis[0].incarnation += 1;
+            state.redis[0].data = state.saved_data.unwrap_or_default();
         }
-        Action::Divert(at) => {
+        Action::SwitchRedis(node) => {
             state.faults_left -= 1;
-            if state.redis[1].named == 0 {
-                state.redis[1].data = state.disk.unwrap_or_default();
+            if state.redis[1].instances_created == 0 {
+                state.redis[1].data = state.saved_data.unwrap_or_default();
             }
-            state.nodes[at].side = 1 - state.nodes[at].side;
-            state.nodes[at].link = None;
+            state.nodes[node].redis_index = 1 - state.nodes[node].redis_index;
+            state.nodes[node].connection = None;
         }
         _ => return None,
     }

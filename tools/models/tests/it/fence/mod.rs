@@ -11,28 +11,28 @@ mod state;
 
 use stateright::Checker as _;
 
-use self::protocol::Fenced;
-use crate::{check, tell};
+use self::protocol::FenceModel;
+use crate::{check, print_report};
 
 /// What the protocol leaves out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
     None,
-    FillsWithoutAToken,
-    SetsNoMark,
-    WaitsForNoLease,
-    CountsAnEndedLease,
-    StampsTheEpochOfTheFill,
-    AsksForNoInstance,
+    FillsWithoutToken,
+    SkipsInvalidationMarker,
+    SkipsLeaseWait,
+    TrustsExpiredLease,
+    UsesEpochAtFillTime,
+    SkipsInstanceCheck,
     OpensWithoutAgreement,
-    AgreesWithBareWrites,
-    AgreesAnew,
-    MarksElsewhereAtOnce,
-    CountsEntriesOfAnotherServer,
-    RemembersAnotherServer,
-    WritesUnderTheCoverOfAnotherServer,
-    WritesBeforeItJoins,
-    WritesPastTheFence,
+    AgreesDespiteUnprotectedWrites,
+    AgreesTwiceInOneEpoch,
+    SkipsLeaseWaitOnNewInstance,
+    TrustsEntriesFromPreviousServer,
+    KeepsStateFromPreviousServer,
+    TrustsProtectionFromPreviousServer,
+    WritesBeforeJoining,
+    BypassesFence,
 }
 
 /// What takes over where the backing store's server fails.
@@ -40,81 +40,95 @@ enum Flaw {
 enum Standby {
     None,
     /// One that lacks what was written last.
-    Behind,
+    Lagging,
 }
 
 /// How it is when the model begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Beginning {
+enum InitialState {
     /// The fence is open and both nodes are at work.
     Open,
     /// Or somebody has just closed it.
     OpenOrClosed,
     /// The same beside a node without Redis.
-    BesideAPlainNode,
+    WithNonCachingNode,
 }
 
 /// Each with where, and within which bounds, it is found: writes, reads, faults.
-const FLAWS: &[(Flaw, Beginning, Standby, usize, u8, u8)] = &[
-    (Flaw::FillsWithoutAToken, Beginning::OpenOrClosed, Standby::None, 1, 2, 0),
-    (Flaw::SetsNoMark, Beginning::OpenOrClosed, Standby::None, 1, 2, 0),
-    (Flaw::WaitsForNoLease, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::CountsAnEndedLease, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::StampsTheEpochOfTheFill, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::AsksForNoInstance, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::OpensWithoutAgreement, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::AgreesWithBareWrites, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::AgreesAnew, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::MarksElsewhereAtOnce, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::CountsEntriesOfAnotherServer, Beginning::OpenOrClosed, Standby::Behind, 1, 2, 1),
-    (Flaw::RemembersAnotherServer, Beginning::BesideAPlainNode, Standby::Behind, 1, 2, 1),
+const FLAWS: &[(Flaw, InitialState, Standby, usize, u8, u8)] = &[
+    (Flaw::FillsWithoutToken, InitialState::OpenOrClosed, Standby::None, 1, 2, 0),
+    (Flaw::SkipsInvalidationMarker, InitialState::OpenOrClosed, Standby::None, 1, 2, 0),
+    (Flaw::SkipsLeaseWait, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::TrustsExpiredLease, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::UsesEpochAtFillTime, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::SkipsInstanceCheck, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::OpensWithoutAgreement, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::AgreesDespiteUnprotectedWrites, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::AgreesTwiceInOneEpoch, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::SkipsLeaseWaitOnNewInstance, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (Flaw::TrustsEntriesFromPreviousServer, InitialState::OpenOrClosed, Standby::Lagging, 1, 2, 1),
     (
-        Flaw::WritesUnderTheCoverOfAnotherServer,
-        Beginning::BesideAPlainNode,
-        Standby::Behind,
+        Flaw::KeepsStateFromPreviousServer,
+        InitialState::WithNonCachingNode,
+        Standby::Lagging,
         1,
         2,
         1,
     ),
-    (Flaw::WritesPastTheFence, Beginning::BesideAPlainNode, Standby::None, 1, 2, 0),
-    (Flaw::WritesBeforeItJoins, Beginning::Open, Standby::Behind, 1, 2, 2),
+    (
+        Flaw::TrustsProtectionFromPreviousServer,
+        InitialState::WithNonCachingNode,
+        Standby::Lagging,
+        1,
+        2,
+        1,
+    ),
+    (Flaw::BypassesFence, InitialState::WithNonCachingNode, Standby::None, 1, 2, 0),
+    (Flaw::WritesBeforeJoining, InitialState::Open, Standby::Lagging, 1, 2, 2),
 ];
 
-fn has_no_stale_read(begins: Beginning, standby: Standby, writes: usize, reads: u8, faults: u8) {
-    let (checked, report) =
-        check(Fenced { flaw: Flaw::None, begins, standby, writes, reads, faults });
-    tell(&report);
-    assert!(checked.is_done(), "the checker went through all states");
-    checked.assert_properties();
+fn assert_no_stale_read(
+    initial_state: InitialState,
+    standby: Standby,
+    writes: usize,
+    reads: u8,
+    faults: u8,
+) {
+    let (checker, report) =
+        check(FenceModel { flaw: Flaw::None, initial_state, standby, writes, reads, faults });
+    print_report(&report);
+    assert!(checker.is_done(), "the checker went through all states");
+    checker.assert_properties();
 }
 
 #[test]
-fn no_interleaving_of_two_nodes_gives_a_stale_read() {
-    has_no_stale_read(Beginning::OpenOrClosed, Standby::None, 1, 2, 1);
+fn no_interleaving_of_two_nodes_causes_a_stale_read() {
+    assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 1, 2, 1);
 }
 
 #[test]
-fn no_failover_gives_a_stale_read_nor_one_that_was_lost() {
-    has_no_stale_read(Beginning::OpenOrClosed, Standby::Behind, 1, 2, 1);
-    has_no_stale_read(Beginning::BesideAPlainNode, Standby::Behind, 2, 2, 1);
+fn failover_never_exposes_stale_or_lost_values() {
+    assert_no_stale_read(InitialState::OpenOrClosed, Standby::Lagging, 1, 2, 1);
+    assert_no_stale_read(InitialState::WithNonCachingNode, Standby::Lagging, 2, 2, 1);
 }
 
 #[test]
 #[ignore = "make models: it takes minutes, and gigabytes of memory"]
-fn no_interleaving_gives_a_stale_read_within_wider_bounds() {
-    has_no_stale_read(Beginning::OpenOrClosed, Standby::None, 2, 2, 1);
-    has_no_stale_read(Beginning::OpenOrClosed, Standby::None, 1, 2, 2);
-    has_no_stale_read(Beginning::Open, Standby::None, 1, 3, 2);
-    has_no_stale_read(Beginning::Open, Standby::None, 2, 2, 2);
-    has_no_stale_read(Beginning::OpenOrClosed, Standby::Behind, 1, 2, 2);
+fn no_stale_read_within_wider_bounds() {
+    assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 2, 2, 1);
+    assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 1, 2, 2);
+    assert_no_stale_read(InitialState::Open, Standby::None, 1, 3, 2);
+    assert_no_stale_read(InitialState::Open, Standby::None, 2, 2, 2);
+    assert_no_stale_read(InitialState::OpenOrClosed, Standby::Lagging, 1, 2, 2);
 }
 
 #[test]
-fn every_flaw_of_the_protocol_gives_a_stale_read() {
-    for (flaw, begins, standby, writes, reads, faults) in FLAWS.iter().copied() {
-        let (checked, report) = check(Fenced { flaw, begins, standby, writes, reads, faults });
-        let path = checked.discovery("no read is older than what was told before it began");
+fn every_flaw_causes_a_stale_read() {
+    for (flaw, initial_state, standby, writes, reads, faults) in FLAWS.iter().copied() {
+        let (checker, report) =
+            check(FenceModel { flaw, initial_state, standby, writes, reads, faults });
+        let path = checker.discovery("no read is older than what was told before it began");
         assert!(path.is_some(), "{flaw:?} was not found: {report}");
-        tell(&format!("{report}  {:?}\n", path.map(stateright::Path::into_actions)));
+        print_report(&format!("{report}  {:?}\n", path.map(stateright::Path::into_actions)));
     }
 }

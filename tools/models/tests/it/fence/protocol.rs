@@ -3,16 +3,18 @@
 use stateright::{Model, Property};
 
 use super::{
-    Beginning, Flaw, Standby,
+    Flaw, InitialState, Standby,
     faults::break_redis,
-    state::{Agreement, Data, Era, Instance, NODES, Read, Row, State, WRITES, Write},
+    state::{
+        Agreement, Era, FenceRow, Instance, NODES, ReadState, RedisData, State, WRITES, WriteState,
+    },
 };
 
 /// The model, with its bounds, and perhaps a deliberate fault.
 #[derive(Debug, Clone)]
-pub(super) struct Fenced {
+pub(super) struct FenceModel {
     pub(super) flaw: Flaw,
-    pub(super) begins: Beginning,
+    pub(super) initial_state: InitialState,
     pub(super) standby: Standby,
     pub(super) writes: usize,
     pub(super) reads: u8,
@@ -22,55 +24,55 @@ pub(super) struct Fenced {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     // The backing store.
-    Look(usize),
-    LeaseEnds(usize),
+    ReadFence(usize),
+    LeaseExpires(usize),
     Agree(usize),
     SendAgreement(usize),
-    Open(usize),
-    CloseForLink(usize),
+    OpenFence(usize),
+    CloseForNewInstance(usize),
     // Links.
-    Attach(usize),
+    Connect(usize),
     // A write: which one, and of which node.
-    Begin(usize, usize),
-    Mark(usize),
-    MarkFails(usize),
-    Close(usize),
-    WaitEnds(usize),
-    GiveUp(usize),
+    BeginWrite(usize, usize),
+    SetMarker(usize),
+    MarkerFails(usize),
+    CloseFence(usize),
+    FinishLeaseWait(usize),
+    TimeOut(usize),
     Commit(usize),
-    Unmark(usize),
-    MarkAgain(usize),
+    RemoveMarker(usize),
+    ResetMarker(usize),
     // A read.
-    Ask(usize),
-    Answer(usize),
-    Arrive(usize),
-    Token(usize),
-    TokenEnds,
+    SendLookup(usize),
+    ExecuteLookup(usize),
+    ReceiveReply(usize),
+    AcquireToken(usize),
+    TokenExpires,
     Fetch(usize),
     Fill(usize),
     // Faults.
-    LoseMarkReply(usize),
+    LoseMarkerReply(usize),
     Flush,
     Restart,
-    Divert(usize),
+    SwitchRedis(usize),
     Failover,
 }
 
 /// Where a search for a flaw ends: with some of them the fence is closed and opened for ever. The protocol itself has no such boundary.
 const FLAWED_EPOCHS_MAX: u8 = 6;
 
-impl Model for Fenced {
+impl Model for FenceModel {
     type State = State;
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let open = State::first(self.reads, self.faults);
-        match self.begins {
-            Beginning::Open => vec![open],
-            Beginning::OpenOrClosed => vec![open.closed(), open],
-            Beginning::BesideAPlainNode => {
-                let open = open.with_a_plain_node();
-                vec![open.closed(), open]
+        let open = State::initial(self.reads, self.faults);
+        match self.initial_state {
+            InitialState::Open => vec![open],
+            InitialState::OpenOrClosed => vec![open.with_closed_fence(), open],
+            InitialState::WithNonCachingNode => {
+                let open = open.with_non_caching_node();
+                vec![open.with_closed_fence(), open]
             }
         }
     }
@@ -78,61 +80,84 @@ impl Model for Fenced {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         use Action::*;
         // Nobody reads any more, or waits for an answer of the cache: nothing that follows can be stale.
-        let hopes = |read: Read| matches!(read, Read::Asked { .. } | Read::Answered { .. });
-        if state.reads_left == 0 && !state.nodes.iter().any(|node| hopes(node.read)) {
+        let awaits_reply = |read: ReadState| {
+            matches!(read, ReadState::LookupSent { .. } | ReadState::ReplySent { .. })
+        };
+        if state.reads_left == 0 && !state.nodes.iter().any(|node| awaits_reply(node.read)) {
             return;
         }
         for node in 0..NODES {
             actions.extend(
-                [Look, LeaseEnds, Agree, SendAgreement, Open, CloseForLink, Attach]
+                [
+                    ReadFence,
+                    LeaseExpires,
+                    Agree,
+                    SendAgreement,
+                    OpenFence,
+                    CloseForNewInstance,
+                    Connect,
+                ]
+                .map(|action| action(node)),
+            );
+            actions.extend(
+                [SendLookup, ExecuteLookup, ReceiveReply, AcquireToken, Fetch, Fill]
                     .map(|action| action(node)),
             );
-            actions.extend([Ask, Answer, Arrive, Token, Fetch, Fill].map(|action| action(node)));
             if state.faults_left > 0 {
-                actions.push(Divert(node));
+                actions.push(SwitchRedis(node));
             }
         }
         for write in 0..WRITES {
-            actions.extend((0..NODES).map(|node| Begin(write, node)));
+            actions.extend((0..NODES).map(|node| BeginWrite(write, node)));
             actions.extend(
-                [Mark, MarkFails, Close, WaitEnds, Commit, Unmark, MarkAgain]
-                    .map(|action| action(write)),
+                [
+                    SetMarker,
+                    MarkerFails,
+                    CloseFence,
+                    FinishLeaseWait,
+                    Commit,
+                    RemoveMarker,
+                    ResetMarker,
+                ]
+                .map(|action| action(write)),
             );
             if state.faults_left > 0 {
-                actions.extend([LoseMarkReply(write), GiveUp(write)]);
+                actions.extend([LoseMarkerReply(write), TimeOut(write)]);
             }
         }
         if state.faults_left > 0 {
             actions.extend([Flush, Restart]);
-            actions.extend((self.standby == Standby::Behind).then_some(Failover));
+            actions.extend((self.standby == Standby::Lagging).then_some(Failover));
         }
-        actions.push(TokenEnds);
+        actions.push(TokenExpires);
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = *last;
-        let happened = match action {
-            Action::Begin(..)
-            | Action::Mark(_)
-            | Action::MarkFails(_)
-            | Action::Close(_)
-            | Action::WaitEnds(_)
-            | Action::GiveUp(_)
+        let applied = match action {
+            Action::BeginWrite(..)
+            | Action::SetMarker(_)
+            | Action::MarkerFails(_)
+            | Action::CloseFence(_)
+            | Action::FinishLeaseWait(_)
+            | Action::TimeOut(_)
             | Action::Commit(_)
-            | Action::Unmark(_)
-            | Action::MarkAgain(_)
-            | Action::LoseMarkReply(_) => self.write(&mut state, action),
-            Action::Ask(node)
-            | Action::Answer(node)
-            | Action::Arrive(node)
-            | Action::Token(node) => self.read(&mut state, action, node),
+            | Action::RemoveMarker(_)
+            | Action::ResetMarker(_)
+            | Action::LoseMarkerReply(_) => self.write(&mut state, action),
+            Action::SendLookup(node)
+            | Action::ExecuteLookup(node)
+            | Action::ReceiveReply(node)
+            | Action::AcquireToken(node) => self.read(&mut state, action, node),
             Action::Fetch(node) | Action::Fill(node) => self.fill(&mut state, action, node),
-            Action::Flush | Action::Restart | Action::Divert(_) => break_redis(&mut state, action),
+            Action::Flush | Action::Restart | Action::SwitchRedis(_) => {
+                break_redis(&mut state, action)
+            }
             Action::Failover => self.fail_over(&mut state),
-            _ => self.keep(&mut state, action),
+            _ => self.maintain_fence(&mut state, action),
         };
         // An action that changes nothing is none.
-        (happened.is_some() && state != *last).then(|| state.named_in_order())
+        (applied.is_some() && state != *last).then(|| state.canonicalize())
     }
 
     fn within_boundary(&self, state: &State) -> bool {
@@ -147,65 +172,68 @@ impl Model for Fenced {
             ),
             Property::sometimes("the cache answers again after a fault", |_, state: &State| {
                 let payload = Some((state.fence.era(), state.value));
-                let counts = state.redis.iter().any(|redis| {
+                let is_cached = state.redis.iter().any(|redis| {
                     redis.data.instance == Some(state.fence.instance)
                         && redis.data.payload == payload
                 });
-                let answers = state.fence.open
+                let serves_hits = state.fence.open
                     && state.fence.epoch > 2
-                    && counts
+                    && is_cached
                     && state.value > 0
                     && state.faults_left == 0;
                 // Beside a node without Redis it never does.
-                answers || state.nodes.iter().any(|node| !node.has_redis)
+                serves_hits || state.nodes.iter().any(|node| !node.has_redis)
             }),
         ]
     }
 }
 
-impl Fenced {
+impl FenceModel {
     /// The keeper's steps, and those that nobody does.
-    fn keep(&self, state: &mut State, action: Action) -> Option<()> {
+    fn maintain_fence(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
-            Action::Look(at) => self.see(state, at),
-            Action::LeaseEnds(at) => state.nodes[at].leased = false,
-            Action::Agree(at) => {
-                let node = &state.nodes[at];
-                let instance = node.link.filter(|_| !node.seen.open && node.joined)?;
-                let agreement = Agreement { epoch: node.seen.epoch, instance };
-                let mut own = state
+            Action::ReadFence(index) => self.observe_fence(state, index),
+            Action::LeaseExpires(index) => state.nodes[index].has_lease = false,
+            Action::Agree(index) => {
+                let node = &state.nodes[index];
+                let instance = node.connection.filter(|_| !node.observed.open && node.joined)?;
+                let agreement = Agreement { epoch: node.observed.epoch, instance };
+                let mut own_writes = state
                     .writes
                     .iter()
-                    .filter_map(|write| write.under_way())
-                    .filter(|(owner, _)| usize::from(*owner) == at);
-                let all_there = own.all(|(_, cover)| cover == Some(instance));
+                    .filter_map(|write| write.in_flight())
+                    .filter(|(owner, _)| usize::from(*owner) == index);
+                let all_protected =
+                    own_writes.all(|(_, protected_by)| protected_by == Some(instance));
                 if node.agreed == Some(agreement)
-                    || !(all_there || self.flaw == Flaw::AgreesWithBareWrites)
+                    || !(all_protected || self.flaw == Flaw::AgreesDespiteUnprotectedWrites)
                 {
                     return None;
                 }
                 // It has agreed to another instance: marks were set there since.
                 if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
-                    && self.flaw != Flaw::AgreesAnew
+                    && self.flaw != Flaw::AgreesTwiceInOneEpoch
                 {
                     return None;
                 }
-                state.nodes[at].closed = None;
-                state.nodes[at].agreed = Some(agreement);
+                state.nodes[index].closed_epoch = None;
+                state.nodes[index].agreed = Some(agreement);
             }
-            Action::SendAgreement(at) => {
-                let node = &state.nodes[at];
+            Action::SendAgreement(index) => {
+                let node = &state.nodes[index];
                 // The first beat on another server may carry what was agreed to before. That is taken back by the next.
-                let (agreed, is_other) = (node.agreed, node.seen.server != state.fence.server);
-                state.rows[at] = agreed.map_or(Row::Waits, Row::Agrees);
-                if is_other {
-                    self.see(state, at);
+                let (agreed, is_new_server) =
+                    (node.agreed, node.observed.server != state.fence.server);
+                state.rows[index] = agreed.map_or(FenceRow::Waiting, FenceRow::Agreed);
+                if is_new_server {
+                    self.observe_fence(state, index);
                 }
-                state.nodes[at].joined |= agreed.is_none() || !is_other;
+                state.nodes[index].joined |= agreed.is_none() || !is_new_server;
             }
-            Action::Open(at) => {
-                let agreement = state.nodes[at].agreed?;
-                let agrees = |row: &Row| [Row::Missing, Row::Agrees(agreement)].contains(row);
+            Action::OpenFence(index) => {
+                let agreement = state.nodes[index].agreed?;
+                let agrees =
+                    |row: &FenceRow| [FenceRow::Missing, FenceRow::Agreed(agreement)].contains(row);
                 let all = state.rows.iter().all(agrees) || self.flaw == Flaw::OpensWithoutAgreement;
                 if state.fence.open || state.fence.epoch != agreement.epoch || !all {
                     return None;
@@ -213,27 +241,32 @@ impl Fenced {
                 state.fence.epoch += 1;
                 state.fence.open = true;
                 state.fence.instance = agreement.instance;
-                self.see(state, at);
+                self.observe_fence(state, index);
             }
-            Action::CloseForLink(at) => {
-                let node = &state.nodes[at];
-                let link = node.link?;
-                let elsewhere = node.seen.open && link != node.seen.instance;
-                let otherwise = node.agreed.is_some_and(|agreed| {
-                    agreed.epoch >= node.seen.epoch && agreed.instance != link
+            Action::CloseForNewInstance(index) => {
+                let node = &state.nodes[index];
+                let connection = node.connection?;
+                let fence_names_other_instance =
+                    node.observed.open && connection != node.observed.instance;
+                let agreed_to_other_instance = node.agreed.is_some_and(|agreed| {
+                    agreed.epoch >= node.observed.epoch && agreed.instance != connection
                 });
-                if !(elsewhere || otherwise) || node.closed.is_some() {
+                if !(fence_names_other_instance || agreed_to_other_instance)
+                    || node.closed_epoch.is_some()
+                {
                     return None;
                 }
-                self.close(state, at);
+                self.close(state, index);
             }
-            Action::Attach(at) => {
-                if state.nodes[at].link.is_some() || !state.nodes[at].has_redis {
+            Action::Connect(index) => {
+                if state.nodes[index].connection.is_some() || !state.nodes[index].has_redis {
                     return None;
                 }
-                state.nodes[at].link = Some(attach(state, at));
+                state.nodes[index].connection = Some(connect(state, index));
             }
-            Action::TokenEnds => state.redis.iter_mut().for_each(|redis| redis.data.token = None),
+            Action::TokenExpires => {
+                state.redis.iter_mut().for_each(|redis| redis.data.token = None)
+            }
             _ => return None,
         }
         Some(())
@@ -241,257 +274,301 @@ impl Fenced {
 
     fn write(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
-            Action::Begin(at, node) => {
+            Action::BeginWrite(index, node) => {
                 // Writes are told apart by their places alone, so they begin in order.
-                if at >= self.writes
-                    || state.writes[at] != Write::None
-                    || (at > 0 && state.writes[at - 1] == Write::None)
+                if index >= self.writes
+                    || state.writes[index] != WriteState::None
+                    || (index > 0 && state.writes[index - 1] == WriteState::None)
                 {
                     return None;
                 }
                 let owner = &state.nodes[node];
                 // What is brought under cover at another server's fence is not written here; nor is anything before its node has joined.
-                let is_here = owner.seen.server == state.fence.server
-                    || self.flaw == Flaw::WritesUnderTheCoverOfAnotherServer;
-                if !is_here || !(owner.joined || self.flaw == Flaw::WritesBeforeItJoins) {
+                let is_current_server = owner.observed.server == state.fence.server
+                    || self.flaw == Flaw::TrustsProtectionFromPreviousServer;
+                if !is_current_server || !(owner.joined || self.flaw == Flaw::WritesBeforeJoining) {
                     return None;
                 }
-                let looked_at = |link: &Instance| {
-                    if owner.seen.open {
-                        owner.seen.instance == *link
+                let is_usable = |connection: &Instance| {
+                    if owner.observed.open {
+                        owner.observed.instance == *connection
                     } else {
                         owner.agreed.is_none_or(|agreed| {
-                            agreed.epoch < owner.seen.epoch || agreed.instance == *link
+                            agreed.epoch < owner.observed.epoch || agreed.instance == *connection
                         })
                     }
                 };
                 let node = node as u8;
-                state.writes[at] = match owner.link.filter(looked_at) {
-                    Some(link) if self.flaw == Flaw::SetsNoMark => {
-                        Write::Ready { node, cover: Some(link) }
+                state.writes[index] = match owner.connection.filter(is_usable) {
+                    Some(connection) if self.flaw == Flaw::SkipsInvalidationMarker => {
+                        WriteState::Ready { node, protected_by: Some(connection) }
                     }
-                    Some(link) => {
-                        let elsewhere_before = !owner.seen.open
-                            && owner.seen.instance != link
-                            && self.flaw != Flaw::MarksElsewhereAtOnce;
-                        Write::Marking {
+                    Some(connection) => {
+                        let instance_changed = !owner.observed.open
+                            && owner.observed.instance != connection
+                            && self.flaw != Flaw::SkipsLeaseWaitOnNewInstance;
+                        WriteState::SettingMarker {
                             node,
-                            link,
-                            before: elsewhere_before.then_some(owner.seen.epoch),
+                            connection,
+                            wait_epoch: instance_changed.then_some(owner.observed.epoch),
                         }
                     }
-                    None if self.flaw == Flaw::WritesPastTheFence && !owner.has_redis => {
-                        Write::Ready { node, cover: None }
+                    None if self.flaw == Flaw::BypassesFence && !owner.has_redis => {
+                        WriteState::Ready { node, protected_by: None }
                     }
-                    None => Write::Uncovered { node, cover: None },
+                    None => WriteState::Unprotected { node, protected_by: None },
                 };
             }
-            Action::Mark(at) | Action::LoseMarkReply(at) => {
-                let Write::Marking { node, link, before } = state.writes[at] else { return None };
-                let data = self.reached(state, link)?;
+            Action::SetMarker(index) | Action::LoseMarkerReply(index) => {
+                let WriteState::SettingMarker { node, connection, wait_epoch } =
+                    state.writes[index]
+                else {
+                    return None;
+                };
+                let data = self.script_target(state, connection)?;
                 data.payload = None;
                 data.token = None;
-                data.marks |= 1 << at;
-                state.writes[at] = match before {
-                    Some(closed) => Write::Waiting { node, cover: Some(link), closed },
-                    None => Write::Ready { node, cover: Some(link) },
+                data.markers |= 1 << index;
+                state.writes[index] = match wait_epoch {
+                    Some(closed_epoch) => {
+                        WriteState::Waiting { node, protected_by: Some(connection), closed_epoch }
+                    }
+                    None => WriteState::Ready { node, protected_by: Some(connection) },
                 };
-                if matches!(action, Action::LoseMarkReply(_)) {
+                if matches!(action, Action::LoseMarkerReply(_)) {
                     state.faults_left -= 1;
-                    state.nodes[usize::from(node)].link = None;
-                    state.writes[at] = Write::Uncovered { node, cover: Some(link) };
+                    state.nodes[usize::from(node)].connection = None;
+                    state.writes[index] =
+                        WriteState::Unprotected { node, protected_by: Some(connection) };
                 }
             }
-            Action::MarkFails(at) => {
-                let Write::Marking { node, link, .. } = state.writes[at] else { return None };
+            Action::MarkerFails(index) => {
+                let WriteState::SettingMarker { node, connection, .. } = state.writes[index] else {
+                    return None;
+                };
                 // Where the instance is gone it must fail; elsewhere it takes a fault: the way there is cut.
-                if self.reached(state, link).is_some() {
+                if self.script_target(state, connection).is_some() {
                     state.faults_left = state.faults_left.checked_sub(1)?;
                 }
-                state.nodes[usize::from(node)].link = None;
-                state.writes[at] = Write::Uncovered { node, cover: Some(link) };
+                state.nodes[usize::from(node)].connection = None;
+                state.writes[index] =
+                    WriteState::Unprotected { node, protected_by: Some(connection) };
             }
-            Action::Close(at) => {
-                let Write::Uncovered { node, .. } = state.writes[at] else { return None };
+            Action::CloseFence(index) => {
+                let WriteState::Unprotected { node, .. } = state.writes[index] else { return None };
                 let owner = &state.nodes[usize::from(node)];
                 let agreed_already =
-                    owner.agreed.is_some_and(|agreed| agreed.epoch >= owner.seen.epoch);
-                if owner.closed.is_none() && !owner.seen.open && !agreed_already {
-                    state.nodes[usize::from(node)].closed = Some(owner.seen.epoch);
-                } else if owner.closed.is_none() {
+                    owner.agreed.is_some_and(|agreed| agreed.epoch >= owner.observed.epoch);
+                if owner.closed_epoch.is_none() && !owner.observed.open && !agreed_already {
+                    state.nodes[usize::from(node)].closed_epoch = Some(owner.observed.epoch);
+                } else if owner.closed_epoch.is_none() {
                     self.close(state, node.into());
                 }
-                let closed = state.nodes[usize::from(node)].closed?;
-                state.writes[at] = Write::Waiting { node, cover: None, closed };
+                let closed_epoch = state.nodes[usize::from(node)].closed_epoch?;
+                state.writes[index] =
+                    WriteState::Waiting { node, protected_by: None, closed_epoch };
             }
-            Action::WaitEnds(at) => {
-                let Write::Waiting { node, cover, closed } = state.writes[at] else { return None };
-                let out = state.nodes.iter().any(|node| node.leased && node.seen.epoch < closed);
-                if out && self.flaw != Flaw::WaitsForNoLease {
+            Action::FinishLeaseWait(index) => {
+                let WriteState::Waiting { node, protected_by, closed_epoch } = state.writes[index]
+                else {
+                    return None;
+                };
+                let has_old_lease = state
+                    .nodes
+                    .iter()
+                    .any(|node| node.has_lease && node.observed.epoch < closed_epoch);
+                if has_old_lease && self.flaw != Flaw::SkipsLeaseWait {
                     return None;
                 }
-                state.writes[at] = Write::Ready { node, cover };
+                state.writes[index] = WriteState::Ready { node, protected_by };
             }
-            Action::GiveUp(at) => {
-                let Write::Ready { node, cover } = state.writes[at] else { return None };
+            Action::TimeOut(index) => {
+                let WriteState::Ready { node, protected_by } = state.writes[index] else {
+                    return None;
+                };
                 state.faults_left -= 1;
-                state.writes[at] = Write::Unknown { node, cover };
+                state.writes[index] = WriteState::Unknown { node, protected_by };
             }
-            Action::Commit(at) => {
-                state.writes[at] = match state.writes[at] {
-                    Write::Ready { cover, .. } => Write::Acknowledged { marked: cover },
+            Action::Commit(index) => {
+                state.writes[index] = match state.writes[index] {
+                    WriteState::Ready { protected_by, .. } => {
+                        WriteState::Acknowledged { marker_instance: protected_by }
+                    }
                     // Nobody waits for it. Its mark, if there is one, stands until its time is over.
-                    Write::Unknown { .. } => Write::Ended,
+                    WriteState::Unknown { .. } => WriteState::Finished,
                     _ => return None,
                 };
                 state.value += 1;
             }
-            Action::Unmark(at) => {
-                let Write::Acknowledged { marked } = state.writes[at] else { return None };
-                if let Some(data) = marked.and_then(|link| state.data(link)) {
+            Action::RemoveMarker(index) => {
+                let WriteState::Acknowledged { marker_instance: marked } = state.writes[index]
+                else {
+                    return None;
+                };
+                if let Some(data) = marked.and_then(|connection| state.data(connection)) {
                     data.payload = None;
                     data.token = None;
-                    data.marks &= !(1 << at);
+                    data.markers &= !(1 << index);
                 }
-                state.writes[at] = Write::Ended;
+                state.writes[index] = WriteState::Finished;
             }
-            Action::MarkAgain(at) => {
-                let Write::Unknown { node, cover } = state.writes[at] else { return None };
-                let link = state.nodes[usize::from(node)].link?;
-                if cover == Some(link) {
+            Action::ResetMarker(index) => {
+                let WriteState::Unknown { node, protected_by } = state.writes[index] else {
+                    return None;
+                };
+                let connection = state.nodes[usize::from(node)].connection?;
+                if protected_by == Some(connection) {
                     return None;
                 }
-                let data = self.reached(state, link)?;
+                let data = self.script_target(state, connection)?;
                 data.payload = None;
                 data.token = None;
-                data.marks |= 1 << at;
-                state.writes[at] = Write::Unknown { node, cover: Some(link) };
+                data.markers |= 1 << index;
+                state.writes[index] = WriteState::Unknown { node, protected_by: Some(connection) };
             }
             _ => return None,
         }
         Some(())
     }
 
-    fn read(&self, state: &mut State, action: Action, at: usize) -> Option<()> {
-        let node = &state.nodes[at];
-        let leased = node.leased || self.flaw == Flaw::CountsAnEndedLease;
-        let vouched = |link: Instance| {
-            (leased && node.seen.open && node.seen.instance == link).then_some(node.seen.era())
+    fn read(&self, state: &mut State, action: Action, index: usize) -> Option<()> {
+        let node = &state.nodes[index];
+        let leased = node.has_lease || self.flaw == Flaw::TrustsExpiredLease;
+        let valid_era = |connection: Instance| {
+            (leased && node.observed.open && node.observed.instance == connection)
+                .then_some(node.observed.era())
         };
         let next = match (action, node.read) {
-            (Action::Ask(_), Read::None) if state.reads_left > 0 => {
-                let link = node.link?;
-                vouched(link)?;
+            (Action::SendLookup(_), ReadState::None) if state.reads_left > 0 => {
+                let connection = node.connection?;
+                valid_era(connection)?;
                 state.reads_left -= 1;
-                Read::Asked { floor: state.value, link }
+                ReadState::LookupSent { min_value: state.value, connection }
             }
-            (Action::Answer(_), Read::Asked { floor, link }) => match state.data(link) {
-                Some(data) => Read::Answered { floor, link, payload: data.payload },
-                None => {
-                    state.nodes[at].link = None;
-                    Read::None
-                }
-            },
-            (Action::Arrive(_), Read::Answered { floor, link, payload }) => match payload {
-                Some((era, value)) if vouched(link).is_some_and(|own| self.is_one(own, era)) => {
-                    // What a failover lost was never written.
-                    state.stale |= value < floor || era.server != state.fence.server;
-                    Read::None
-                }
-                _ => Read::Missed { link, era: node.seen.era() },
-            },
-            (Action::Token(_), Read::Missed { link, era }) => {
-                let free = |data: &Data| {
-                    (data.token.is_none() && data.marks == 0)
-                        || self.flaw == Flaw::FillsWithoutAToken
-                };
-                match self.reached(state, link) {
-                    Some(data) if free(data) => {
-                        data.token = Some(at as u8);
-                        Read::Fetching { link, era }
+            (Action::ExecuteLookup(_), ReadState::LookupSent { min_value, connection }) => {
+                match state.data(connection) {
+                    Some(data) => {
+                        ReadState::ReplySent { min_value, connection, payload: data.payload }
                     }
-                    _ => Read::None,
+                    None => {
+                        state.nodes[index].connection = None;
+                        ReadState::None
+                    }
+                }
+            }
+            (Action::ReceiveReply(_), ReadState::ReplySent { min_value, connection, payload }) => {
+                match payload {
+                    Some((era, value))
+                        if valid_era(connection)
+                            .is_some_and(|current| self.is_same_era(current, era)) =>
+                    {
+                        // What a failover lost was never written.
+                        state.stale |= value < min_value || era.server != state.fence.server;
+                        ReadState::None
+                    }
+                    _ => ReadState::Missed { connection, era: node.observed.era() },
+                }
+            }
+            (Action::AcquireToken(_), ReadState::Missed { connection, era }) => {
+                let free = |data: &RedisData| {
+                    (data.token.is_none() && data.markers == 0)
+                        || self.flaw == Flaw::FillsWithoutToken
+                };
+                match self.script_target(state, connection) {
+                    Some(data) if free(data) => {
+                        data.token = Some(index as u8);
+                        ReadState::Fetching { connection, era }
+                    }
+                    _ => ReadState::None,
                 }
             }
             _ => return None,
         };
-        state.nodes[at].read = next;
+        state.nodes[index].read = next;
         Some(())
     }
 
-    fn fill(&self, state: &mut State, action: Action, at: usize) -> Option<()> {
-        let next = match (action, state.nodes[at].read) {
-            (Action::Fetch(_), Read::Fetching { link, era }) => {
-                Read::Filling { link, era, value: state.value }
+    fn fill(&self, state: &mut State, action: Action, index: usize) -> Option<()> {
+        let next = match (action, state.nodes[index].read) {
+            (Action::Fetch(_), ReadState::Fetching { connection, era }) => {
+                ReadState::Filling { connection, era, value: state.value }
             }
-            (Action::Fill(_), Read::Filling { link, era, value }) => {
-                let era = if self.flaw == Flaw::StampsTheEpochOfTheFill {
-                    state.nodes[at].seen.era()
+            (Action::Fill(_), ReadState::Filling { connection, era, value }) => {
+                let era = if self.flaw == Flaw::UsesEpochAtFillTime {
+                    state.nodes[index].observed.era()
                 } else {
                     era
                 };
-                let flawed = self.flaw == Flaw::FillsWithoutAToken;
-                let holds =
-                    |data: &Data| (data.token == Some(at as u8) && data.marks == 0) || flawed;
-                if let Some(data) = self.reached(state, link).filter(|data| holds(data)) {
+                let flawed = self.flaw == Flaw::FillsWithoutToken;
+                let may_fill = |data: &RedisData| {
+                    (data.token == Some(index as u8) && data.markers == 0) || flawed
+                };
+                if let Some(data) =
+                    self.script_target(state, connection).filter(|data| may_fill(data))
+                {
                     data.payload = Some((era, value));
                     data.token = None;
                     // Redis saves its data now and then; this moment is as bad as any.
                     let saved = *data;
-                    state.disk.get_or_insert(saved);
+                    state.saved_data.get_or_insert(saved);
                 }
-                Read::None
+                ReadState::None
             }
             _ => return None,
         };
-        state.nodes[at].read = next;
+        state.nodes[index].read = next;
         Some(())
     }
 
     /// What a script that is sent on this link works on, if it finds the instance that it names.
-    fn reached<'a>(&self, state: &'a mut State, link: Instance) -> Option<&'a mut Data> {
-        state
-            .data(link)
-            .filter(|data| data.instance == Some(link) || self.flaw == Flaw::AsksForNoInstance)
+    fn script_target<'a>(
+        &self,
+        state: &'a mut State,
+        connection: Instance,
+    ) -> Option<&'a mut RedisData> {
+        state.data(connection).filter(|data| {
+            data.instance == Some(connection) || self.flaw == Flaw::SkipsInstanceCheck
+        })
     }
 
     /// Whether what was cached in one era counts in the other.
-    fn is_one(&self, own: Era, other: Era) -> bool {
-        own.epoch == other.epoch
-            && (own.server == other.server || self.flaw == Flaw::CountsEntriesOfAnotherServer)
+    fn is_same_era(&self, current: Era, other: Era) -> bool {
+        current.epoch == other.epoch
+            && (current.server == other.server
+                || self.flaw == Flaw::TrustsEntriesFromPreviousServer)
     }
 
-    fn see(&self, state: &mut State, at: usize) {
-        let node = &mut state.nodes[at];
-        if node.seen.server != state.fence.server {
+    fn observe_fence(&self, state: &mut State, index: usize) {
+        let node = &mut state.nodes[index];
+        if node.observed.server != state.fence.server {
             node.joined = false;
-            if self.flaw != Flaw::RemembersAnotherServer {
-                (node.closed, node.agreed) = (None, None);
+            if self.flaw != Flaw::KeepsStateFromPreviousServer {
+                (node.closed_epoch, node.agreed) = (None, None);
             }
         }
-        node.seen = state.fence;
-        node.leased = true;
+        node.observed = state.fence;
+        node.has_lease = true;
     }
 
-    fn close(&self, state: &mut State, at: usize) {
+    fn close(&self, state: &mut State, index: usize) {
         state.fence.epoch += 1;
         state.fence.open = false;
-        state.rows[at] = Row::Waits;
-        self.see(state, at);
-        let node = &mut state.nodes[at];
+        state.rows[index] = FenceRow::Waiting;
+        self.observe_fence(state, index);
+        let node = &mut state.nodes[index];
         node.agreed = None;
         node.joined = true;
-        node.closed = Some(state.fence.epoch);
+        node.closed_epoch = Some(state.fence.epoch);
     }
 }
 
-fn attach(state: &mut State, at: usize) -> Instance {
-    let redis = &mut state.redis[usize::from(state.nodes[at].side)];
+fn connect(state: &mut State, index: usize) -> Instance {
+    let redis = &mut state.redis[usize::from(state.nodes[index].redis_index)];
     match redis.data.instance {
-        Some(instance) if instance.0 == redis.run => instance,
+        Some(instance) if instance.0 == redis.incarnation => instance,
         _ => {
-            redis.named += 1;
-            *redis.data.instance.insert((redis.run, redis.named))
+            redis.instances_created += 1;
+            *redis.data.instance.insert((redis.incarnation, redis.instances_created))
         }
     }
 }

@@ -6,7 +6,7 @@
 pub(super) const NODES: usize = 2;
 pub(super) const WRITES: usize = 2;
 /// The first run of the second process.
-pub(super) const SECOND_RUN: u8 = 100;
+pub(super) const SECOND_REDIS_INCARNATION: u8 = 100;
 
 /// Which data a Redis holds: its run, and what is lost when the data is.
 pub(super) type Instance = (u8, u8);
@@ -16,13 +16,13 @@ pub(super) struct State {
     // The backing store.
     pub(super) value: u8,
     pub(super) fence: Fence,
-    pub(super) rows: [Row; NODES],
+    pub(super) rows: [FenceRow; NODES],
     /// Two processes, of which the second is what a failover leads to: nodes may for a while be divided between them.
-    pub(super) redis: [Redis; 2],
+    pub(super) redis: [RedisProcess; 2],
     /// What Redis had at some time: it starts again with that, and the second process begins with it.
-    pub(super) disk: Option<Data>,
-    pub(super) nodes: [Node; NODES],
-    pub(super) writes: [Write; WRITES],
+    pub(super) saved_data: Option<RedisData>,
+    pub(super) nodes: [CacheNode; NODES],
+    pub(super) writes: [WriteState; WRITES],
     pub(super) reads_left: u8,
     pub(super) faults_left: u8,
     /// A read gave less than was its floor.
@@ -38,11 +38,11 @@ pub(super) struct Era {
 
 /// A node's row at the fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Row {
+pub(super) enum FenceRow {
     /// A standby that took over had not got it yet.
     Missing,
-    Waits,
-    Agrees(Agreement),
+    Waiting,
+    Agreed(Agreement),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -60,109 +60,111 @@ pub(super) struct Agreement {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Redis {
-    pub(super) run: u8,
+pub(super) struct RedisProcess {
+    pub(super) incarnation: u8,
     /// How many instances were named.
-    pub(super) named: u8,
-    pub(super) data: Data,
+    pub(super) instances_created: u8,
+    pub(super) data: RedisData,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Data {
+pub(super) struct RedisData {
     pub(super) instance: Option<Instance>,
     /// The era that it carries, and the value.
     pub(super) payload: Option<(Era, u8)>,
     /// Whose token stands.
     pub(super) token: Option<u8>,
     /// A bit for each write whose mark stands.
-    pub(super) marks: u8,
+    pub(super) markers: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Node {
+pub(super) struct CacheNode {
     /// What it last saw of the fence.
-    pub(super) seen: Fence,
+    pub(super) observed: Fence,
     /// Whether that counts still, for hits.
-    pub(super) leased: bool,
-    pub(super) link: Option<Instance>,
+    pub(super) has_lease: bool,
+    pub(super) connection: Option<Instance>,
     pub(super) has_redis: bool,
     /// Which process it reaches when it connects.
-    pub(super) side: u8,
+    pub(super) redis_index: u8,
     /// The epoch in which it knew the fence closed, if it has not agreed to an opening since.
-    pub(super) closed: Option<u8>,
+    pub(super) closed_epoch: Option<u8>,
     pub(super) agreed: Option<Agreement>,
     /// Whether it has entered its row on the server that it last saw.
     pub(super) joined: bool,
-    pub(super) read: Read,
+    pub(super) read: ReadState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Read {
+pub(super) enum ReadState {
     None,
     /// The question is on its way, on this link. A write may be seen by a reader of the backing store as soon as it is committed, so
     /// what was committed when a read began is its floor.
-    Asked {
-        floor: u8,
-        link: Instance,
+    LookupSent {
+        min_value: u8,
+        connection: Instance,
     },
     /// The answer is on its way.
-    Answered {
-        floor: u8,
-        link: Instance,
+    ReplySent {
+        min_value: u8,
+        connection: Instance,
         payload: Option<(Era, u8)>,
     },
     /// It was a miss, in this era.
     Missed {
-        link: Instance,
+        connection: Instance,
         era: Era,
     },
     /// It has a token, or does without one.
     Fetching {
-        link: Instance,
+        connection: Instance,
         era: Era,
     },
     /// What was read is on its way into Redis.
     Filling {
-        link: Instance,
+        connection: Instance,
         era: Era,
         value: u8,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Write {
+pub(super) enum WriteState {
     /// It was not begun.
     None,
     /// Its mark is on its way. Then it waits for the leases from before this epoch, if there is one.
-    Marking { node: u8, link: Instance, before: Option<u8> },
+    SettingMarker { node: u8, connection: Instance, wait_epoch: Option<u8> },
     /// Its mark may be there or not; it needs the closed fence.
-    Uncovered { node: u8, cover: Option<Instance> },
+    Unprotected { node: u8, protected_by: Option<Instance> },
     /// It waits until the leases from before this epoch have ended.
-    Waiting { node: u8, cover: Option<Instance>, closed: u8 },
+    Waiting { node: u8, protected_by: Option<Instance>, closed_epoch: u8 },
     /// It may be committed at any moment. `cover` is where its mark is; none: it is bare.
-    Ready { node: u8, cover: Option<Instance> },
+    Ready { node: u8, protected_by: Option<Instance> },
     /// Its node has given up on it; it may be committed at any moment all the same.
-    Unknown { node: u8, cover: Option<Instance> },
+    Unknown { node: u8, protected_by: Option<Instance> },
     /// It was committed and acknowledged. Its mark, if it has one, is still to be removed.
-    Acknowledged { marked: Option<Instance> },
+    Acknowledged { marker_instance: Option<Instance> },
     /// Nothing is left of it.
-    Ended,
+    Finished,
 }
 
-impl Write {
+impl WriteState {
     /// Whose it is, and its cover as its node knows it, while it may yet take effect or is not acknowledged.
-    pub(super) const fn under_way(self) -> Option<(u8, Option<Instance>)> {
+    pub(super) const fn in_flight(self) -> Option<(u8, Option<Instance>)> {
         match self {
-            Self::Marking { node, link, .. } => Some((node, Some(link))),
-            Self::Waiting { node, cover, .. }
-            | Self::Ready { node, cover }
-            | Self::Unknown { node, cover } => Some((node, cover)),
-            Self::Uncovered { node, cover: Some(link) } => Some((node, Some(link))),
+            Self::SettingMarker { node, connection, .. } => Some((node, Some(connection))),
+            Self::Waiting { node, protected_by, .. }
+            | Self::Ready { node, protected_by }
+            | Self::Unknown { node, protected_by } => Some((node, protected_by)),
+            Self::Unprotected { node, protected_by: Some(connection) } => {
+                Some((node, Some(connection)))
+            }
             // Not entered yet: it will find that its node has agreed, and close anew.
-            Self::Uncovered { cover: None, .. }
+            Self::Unprotected { protected_by: None, .. }
             | Self::None
             | Self::Acknowledged { .. }
-            | Self::Ended => None,
+            | Self::Finished => None,
         }
     }
 }
@@ -175,12 +177,15 @@ impl Fence {
 
 impl State {
     /// The data that is reached on this link, if its process still runs.
-    pub(super) fn data(&mut self, link: Instance) -> Option<&mut Data> {
-        self.redis.iter_mut().find(|redis| redis.run == link.0).map(|redis| &mut redis.data)
+    pub(super) fn data(&mut self, connection: Instance) -> Option<&mut RedisData> {
+        self.redis
+            .iter_mut()
+            .find(|redis| redis.incarnation == connection.0)
+            .map(|redis| &mut redis.data)
     }
 
     /// The nodes are alike, so of two states that differ in their names alone one is enough.
-    pub(super) fn named_in_order(mut self) -> Self {
+    pub(super) fn canonicalize(mut self) -> Self {
         if self.nodes[0] <= self.nodes[1] {
             return self;
         }
@@ -190,68 +195,72 @@ impl State {
         for redis in &mut self.redis {
             redis.data.token = redis.data.token.map(other);
         }
-        if let Some(disk) = &mut self.disk {
-            disk.token = disk.token.map(other);
+        if let Some(saved_data) = &mut self.saved_data {
+            saved_data.token = saved_data.token.map(other);
         }
         for write in &mut self.writes {
             match write {
-                Write::Marking { node, .. }
-                | Write::Uncovered { node, .. }
-                | Write::Waiting { node, .. }
-                | Write::Ready { node, .. }
-                | Write::Unknown { node, .. } => *node = other(*node),
-                Write::None | Write::Acknowledged { .. } | Write::Ended => {}
+                WriteState::SettingMarker { node, .. }
+                | WriteState::Unprotected { node, .. }
+                | WriteState::Waiting { node, .. }
+                | WriteState::Ready { node, .. }
+                | WriteState::Unknown { node, .. } => *node = other(*node),
+                WriteState::None | WriteState::Acknowledged { .. } | WriteState::Finished => {}
             }
         }
         self
     }
 
     /// The same after somebody closed the fence, and before anybody agreed to its opening.
-    pub(super) fn closed(mut self) -> Self {
+    pub(super) fn with_closed_fence(mut self) -> Self {
         self.fence.epoch += 1;
         self.fence.open = false;
         for node in &mut self.nodes {
-            node.seen = self.fence;
-            node.closed = Some(self.fence.epoch);
+            node.observed = self.fence;
+            node.closed_epoch = Some(self.fence.epoch);
         }
         self
     }
 
     /// The same where one node has no Redis, and was just started.
-    pub(super) fn with_a_plain_node(mut self) -> Self {
-        (self.nodes[0].link, self.nodes[0].has_redis) = (None, false);
-        self.named_in_order()
+    pub(super) fn with_non_caching_node(mut self) -> Self {
+        (self.nodes[0].connection, self.nodes[0].has_redis) = (None, false);
+        self.canonicalize()
     }
 
-    pub(super) fn first(reads: u8, faults: u8) -> Self {
+    pub(super) fn initial(reads: u8, faults: u8) -> Self {
         let instance = (1, 1);
         let fence = Fence { server: 0, epoch: 2, open: true, instance };
-        let node = Node {
-            seen: fence,
-            leased: true,
-            link: Some(instance),
+        let node = CacheNode {
+            observed: fence,
+            has_lease: true,
+            connection: Some(instance),
             has_redis: true,
-            side: 0,
-            closed: None,
+            redis_index: 0,
+            closed_epoch: None,
             agreed: None,
             joined: true,
-            read: Read::None,
+            read: ReadState::None,
         };
         Self {
             value: 0,
             fence,
-            rows: [Row::Waits; NODES],
+            rows: [FenceRow::Waiting; NODES],
             redis: [
-                Redis {
-                    run: 1,
-                    named: 1,
-                    data: Data { instance: Some(instance), ..Data::default() },
+                RedisProcess {
+                    incarnation: 1,
+                    instances_created: 1,
+                    data: RedisData { instance: Some(instance), ..RedisData::default() },
                 },
-                Redis { run: SECOND_RUN, named: 0, data: Data::default() },
+                RedisProcess {
+                    incarnation: SECOND_REDIS_INCARNATION,
+                    instances_created: 0,
+                    data: RedisData::default(),
+                },
             ],
-            disk: None,
+            saved_data: None,
             nodes: [node, node],
-            writes: [Write::None; WRITES],
+            writes: [WriteState::None; WRITES],
             reads_left: reads,
             faults_left: faults,
             stale: false,

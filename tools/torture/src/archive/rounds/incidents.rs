@@ -8,71 +8,77 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use kvstore_client::Client;
 
-use super::{Ending, LOAD_MS, POLL, Rounds, health};
-use crate::{archive::writers::Writers, histories::random, server::Server};
+use super::{ArchiveRounds, LOAD_MS, POLL_INTERVAL, Termination, health};
+use crate::{archive::writers::Writers, histories::random_duration, server::Server};
 
-const REPORT_MAX: Duration = Duration::from_secs(90);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 const MISSING_WRITES: &str = "writes that this server does not have";
 
-impl Rounds {
+impl ArchiveRounds {
     pub(super) async fn empty_archive(&mut self, client: &Client) -> Result<()> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         self.storage.empty()?;
         self.restorable.clear();
-        self.wait_for_problem(client, "were deleted", began).await?;
+        self.wait_for_problem(client, "were deleted", started_at).await?;
         self.catch_up(client).await
     }
 
     /// Returns the server that runs on the older copy, after the writes that the copy lacks have been recovered and discarded.
     pub(super) async fn roll_back(&mut self, server: Server) -> Result<Server> {
-        let (data_dir, image) = (self.launch.data_dir.clone(), self.second.data_dir.clone());
-        self.end(server, Ending::Stop).await?;
-        copy(&data_dir, &image).await?;
-        let journal_of_image = self.journal.clone();
+        let (data_dir, image) = (self.launch.data_dir.clone(), self.second_server.data_dir.clone());
+        self.terminate(server, Termination::Shutdown).await?;
+        copy_dir(&data_dir, &image).await?;
+        let image_journal = self.journal.clone();
         let server = self.start().await?;
         self.write_briefly(&server.client).await?;
-        ensure!(self.end(server, Ending::Stop).await?, "the shutdown left writes unarchived");
+        ensure!(
+            self.terminate(server, Termination::Shutdown).await?,
+            "the shutdown left writes unarchived"
+        );
 
-        copy(&image, &data_dir).await?;
-        let (abandoned, began) =
-            (std::mem::replace(&mut self.journal, journal_of_image), Instant::now());
+        copy_dir(&image, &data_dir).await?;
+        let (abandoned, started_at) =
+            (std::mem::replace(&mut self.journal, image_journal), Instant::now());
         let server = self.start().await?;
-        let problem = self.wait_for_problem(&server.client, MISSING_WRITES, began).await?;
+        let problem = self.wait_for_problem(&server.client, MISSING_WRITES, started_at).await?;
         self.write_briefly(&server.client).await?;
-        ensure!(self.end(server, Ending::Stop).await?, "the shutdown left writes unarchived");
+        ensure!(
+            self.terminate(server, Termination::Shutdown).await?,
+            "the shutdown left writes unarchived"
+        );
         let server = self.start().await?;
         self.wait_for_problem(&server.client, MISSING_WRITES, Instant::now())
             .await
             .context("after a restart")?;
-        self.restores.recover_and_discard(history_in(&problem)?, &abandoned).await?;
+        self.restores.recover_and_discard(parse_history_id(&problem)?, &abandoned).await?;
         self.catch_up(&server.client).await?;
         Ok(server)
     }
 
     /// Runs a restored second server alongside the first one until both report it, and then recovers and discards its writes.
     pub(super) async fn overlap(&mut self, client: &Client) -> Result<()> {
-        remove_if_present(&self.second.data_dir)?;
-        self.restores.restore_into(&self.second.data_dir).await?;
+        remove_if_present(&self.second_server.data_dir)?;
+        self.restores.restore_into(&self.second_server.data_dir).await?;
         let (second, mut second_journal) =
-            (Server::start(&self.second).await?, self.journal.clone());
-        let (began, writers, second_writers) =
+            (Server::start(&self.second_server).await?, self.journal.clone());
+        let (started_at, writers, second_writers) =
             (Instant::now(), Writers::start(client), Writers::start(&second.client));
-        let problem = self.wait_for_problem(client, MISSING_WRITES, began).await?;
-        self.wait_for_problem(&second.client, MISSING_WRITES, began).await?;
-        self.acknowledged +=
-            writers.end(&mut self.journal).await? + second_writers.end(&mut second_journal).await?;
+        let problem = self.wait_for_problem(client, MISSING_WRITES, started_at).await?;
+        self.wait_for_problem(&second.client, MISSING_WRITES, started_at).await?;
+        self.acknowledged += writers.finish(&mut self.journal).await?
+            + second_writers.finish(&mut second_journal).await?;
         ensure!(
-            self.end(second, Ending::Stop).await?,
+            self.terminate(second, Termination::Shutdown).await?,
             "the shutdown of the second server left writes unarchived"
         );
-        self.restores.recover_and_discard(history_in(&problem)?, &second_journal).await?;
+        self.restores.recover_and_discard(parse_history_id(&problem)?, &second_journal).await?;
         self.catch_up(client).await
     }
 
     async fn write_briefly(&mut self, client: &Client) -> Result<()> {
         let writers = Writers::start(client);
-        tokio::time::sleep(random(LOAD_MS)).await;
-        self.acknowledged += writers.end(&mut self.journal).await?;
+        tokio::time::sleep(random_duration(LOAD_MS)).await;
+        self.acknowledged += writers.finish(&mut self.journal).await?;
         Ok(())
     }
 
@@ -85,19 +91,19 @@ impl Rounds {
         loop {
             let problem = health(client).await?.problem.unwrap_or_default();
             ensure!(
-                since.elapsed() < REPORT_MAX,
-                "health did not report {text:?} within {REPORT_MAX:?}: {problem:?}"
+                since.elapsed() < REPORT_TIMEOUT,
+                "health did not report {text:?} within {REPORT_TIMEOUT:?}: {problem:?}"
             );
             if problem.contains(text) {
                 self.slowest_report = self.slowest_report.max(since.elapsed());
                 return Ok(problem);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn history_in(problem: &str) -> Result<&str> {
+fn parse_history_id(problem: &str) -> Result<&str> {
     problem
         .split_once("--history ")
         .and_then(|(_, rest)| rest.split(' ').next())
@@ -111,7 +117,7 @@ fn remove_if_present(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn copy(from: &Path, to: &Path) -> Result<()> {
+async fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     remove_if_present(to)?;
     let status = tokio::process::Command::new("cp").arg("-a").arg(from).arg(to).status().await?;
     ensure!(

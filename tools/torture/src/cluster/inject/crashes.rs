@@ -7,15 +7,15 @@ use tokio::time::Instant;
 
 use super::transient::SLOW_SYNC;
 use crate::cluster::ballast;
-use crate::cluster::deployment::Deployment;
-use crate::cluster::node::Syncs;
-use crate::cluster::plan::Draw;
+use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::node::SyncControl;
+use crate::cluster::plan::FaultParams;
 
 /// A process that was stopped has no sync under way any more after so long.
-const STILL: Duration = Duration::from_millis(100);
+const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 /// A node falls behind by some groups of writes in so long.
-const BEHIND: Duration = Duration::from_millis(600);
+const LAG_TIME: Duration = Duration::from_millis(600);
 
 /// A node that has not deleted a full file of its log after so long waits for a flush.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
@@ -24,57 +24,59 @@ const PURGE_WAIT: Duration = Duration::from_secs(3);
 const VERY_SLOW_SYNC: Duration = Duration::from_millis(400);
 
 pub(super) async fn kill(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     nodes: &[usize],
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
     deployment.kill_nodes(nodes).await?;
-    tokio::time::sleep(draw.length / 2).await;
+    tokio::time::sleep(params.duration / 2).await;
     deployment.start_nodes(nodes).await
 }
 
 pub(super) async fn kill_minority(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     nodes: &[usize],
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
     deployment.kill_nodes(nodes).await?;
-    deployment.writes_go_on(&deployment.all_but(nodes), draw.fault, Instant::now()).await?;
+    deployment
+        .wait_until_writable(&deployment.all_except(nodes), params.fault, Instant::now())
+        .await?;
     deployment.start_nodes(nodes).await
 }
 
 pub(super) async fn kill_all(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     slow: usize,
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
     let syncs = slow_down(deployment, slow).await?;
-    kill(deployment, &deployment.all(), draw).await?;
+    kill(deployment, &deployment.all(), params).await?;
     syncs.heal();
     Ok(())
 }
 
 pub(super) async fn fail_over_with_slow_disk(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     leader: usize,
     slow: usize,
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
     deployment.node(slow)?.syncs.delay(VERY_SLOW_SYNC)?;
-    tokio::time::sleep(BEHIND).await;
-    kill_minority(deployment, &[leader], draw).await?;
+    tokio::time::sleep(LAG_TIME).await;
+    kill_minority(deployment, &[leader], params).await?;
     deployment.node(slow)?.syncs.heal();
     Ok(())
 }
 
-pub(super) async fn restart(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
+pub(super) async fn restart(deployment: &mut ClusterDeployment, node: usize) -> anyhow::Result<()> {
     deployment.node_mut(node)?.stop().await?;
     deployment.start_node(node).await
 }
 
 /// The entries of the deleted file must be in tables by then.
 pub(super) async fn kill_after_purge(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     node: usize,
 ) -> anyhow::Result<()> {
     let all = deployment.all();
@@ -83,7 +85,7 @@ pub(super) async fn kill_after_purge(
     for _ in 0..2 {
         let deadline = Instant::now() + PURGE_WAIT;
         while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {
-            tokio::time::sleep(STILL).await;
+            tokio::time::sleep(SETTLE_TIME).await;
         }
         deployment.put(&all, "probe", &"small".into()).await?;
         deployment.kill_nodes(&all).await?;
@@ -95,7 +97,7 @@ pub(super) async fn kill_after_purge(
 
 /// A machine without power answers nothing, so the processes stand still before their disks are shut down.
 pub(super) async fn cut_power(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     nodes: &[usize],
     slow: usize,
 ) -> anyhow::Result<()> {
@@ -103,7 +105,7 @@ pub(super) async fn cut_power(
     for node in nodes {
         deployment.node(*node)?.signal(Signal::STOP);
     }
-    tokio::time::sleep(STILL).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     for node in nodes {
         deployment.node(*node)?.disk.cut_power()?;
     }
@@ -118,9 +120,9 @@ pub(super) async fn cut_power(
 }
 
 /// Has the log of a node fall behind those of the others, until its syncs are healed.
-async fn slow_down(deployment: &Deployment, node: usize) -> anyhow::Result<Syncs> {
+async fn slow_down(deployment: &ClusterDeployment, node: usize) -> anyhow::Result<SyncControl> {
     let syncs = deployment.node(node)?.syncs.clone();
     syncs.delay(SLOW_SYNC)?;
-    tokio::time::sleep(BEHIND).await;
+    tokio::time::sleep(LAG_TIME).await;
     Ok(syncs)
 }

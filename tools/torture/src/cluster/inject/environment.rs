@@ -10,31 +10,37 @@ use kvstore_types::{Key, Ttl};
 use tokio::time::Instant;
 
 use super::transient::LATENCY;
-use crate::cluster::deployment::Deployment;
-use crate::cluster::patience::eventually;
-use crate::cluster::plan::Draw;
+use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::plan::FaultParams;
+use crate::cluster::retry::eventually;
 use crate::workload::request;
 
 const LEASE: &str = "clock-lease";
 const LEASE_SECONDS: u64 = 300;
 
-pub(super) async fn add_latency(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
-    deployment.members().for_each(|node| node.links.set_both(Flow::Latency(LATENCY)));
-    tokio::time::sleep(draw.length).await;
-    deployment.writes_go_on(&deployment.all(), draw.fault, Instant::now()).await?;
-    deployment.until_all_serve().await?;
-    deployment.members().for_each(|node| node.links.heal());
+pub(super) async fn add_latency(
+    deployment: &mut ClusterDeployment,
+    params: &FaultParams,
+) -> anyhow::Result<()> {
+    deployment.members().for_each(|node| node.proxy.set_both(Flow::Latency(LATENCY)));
+    tokio::time::sleep(params.duration).await;
+    deployment.wait_until_writable(&deployment.all(), params.fault, Instant::now()).await?;
+    deployment.wait_until_all_serving().await?;
+    deployment.members().for_each(|node| node.proxy.heal());
     Ok(())
 }
 
 /// Each node's syncs take 0.5 to 1.5 s, as on a busy shared volume. The times change before each write.
-pub(super) async fn slow_all_disks(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn slow_all_disks(
+    deployment: &mut ClusterDeployment,
+    params: &FaultParams,
+) -> anyhow::Result<()> {
     for writer in deployment.all().into_iter().take(3) {
         for (index, node) in deployment.members().enumerate() {
-            let millis = 500 + (draw.pick >> (3 * index + writer)) % 1_001;
+            let millis = 500 + (params.selector >> (3 * index + writer)) % 1_001;
             node.syncs.delay(Duration::from_millis(millis as u64))?;
         }
-        deployment.writes_go_on(&[writer], draw.fault, Instant::now()).await?;
+        deployment.wait_until_writable(&[writer], params.fault, Instant::now()).await?;
     }
     deployment.members().for_each(|node| node.syncs.heal());
     Ok(())
@@ -42,9 +48,9 @@ pub(super) async fn slow_all_disks(deployment: &mut Deployment, draw: &Draw) -> 
 
 /// One node's clock is wrong while it follows or leads, and again after it has restarted. A lease must survive, and health must name the node.
 pub(super) async fn shift_clock(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     index: usize,
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
     let (key, options) = (
         Key::new(LEASE)?,
@@ -55,7 +61,7 @@ pub(super) async fn shift_clock(
         Ok(node.probe.put(&key, Bytes::from_static(b"held"), &options).await?)
     })
     .await?;
-    node.clock.shift(draw.clock_error_seconds())?;
+    node.clock.shift(params.clock_offset_seconds())?;
     check_lease(deployment, index).await?;
     deployment.kill_nodes(&[index]).await?;
     deployment.start_node(index).await?;
@@ -67,7 +73,7 @@ pub(super) async fn shift_clock(
         .map(drop)
 }
 
-async fn check_lease(deployment: &Deployment, index: usize) -> anyhow::Result<()> {
+async fn check_lease(deployment: &ClusterDeployment, index: usize) -> anyhow::Result<()> {
     let node = deployment.node(index)?;
     eventually("health names the wrong clock", async || {
         let health = node.probe.health().await?.document.to_string();

@@ -3,19 +3,19 @@
 
 use anyhow::Context as _;
 
-use crate::cluster::deployment::Deployment;
-use crate::cluster::operator::{self, Change};
-use crate::cluster::patience::eventually;
-use crate::cluster::plan::Draw;
+use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::operator::{self, MembershipChange};
+use crate::cluster::plan::FaultParams;
+use crate::cluster::retry::eventually;
 
-pub(super) async fn move_lead(
-    deployment: &Deployment,
+pub(super) async fn transfer_leadership(
+    deployment: &ClusterDeployment,
     target: usize,
-    at: usize,
+    via: usize,
 ) -> anyhow::Result<()> {
-    let id = operator::id_of(deployment, target).await?;
+    let id = operator::member_id(deployment, target).await?;
     eventually("the chosen node leads", async || {
-        operator::run(operator::command(deployment.node(at)?, &["lead", &id])).await?;
+        operator::run(operator::command(deployment.node(via)?, &["lead", &id])).await?;
         let leader = deployment.leader().await?;
         anyhow::ensure!(
             leader.index == target,
@@ -27,56 +27,63 @@ pub(super) async fn move_lead(
 }
 
 pub(super) async fn add_and_remove(
-    deployment: &mut Deployment,
-    at: usize,
-    draw: &Draw,
+    deployment: &mut ClusterDeployment,
+    via: usize,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
     let spare = deployment.count();
     deployment.start_node(spare).await?;
-    interrupt(deployment, &Change::Add { url: deployment.node(spare)?.url() }, at, draw).await?;
-    deployment.until_serving(spare).await?;
-    operator::remove_spare(deployment, at).await
+    complete_with_optional_crash(
+        deployment,
+        &MembershipChange::Add { url: deployment.node(spare)?.url() },
+        via,
+        params,
+    )
+    .await?;
+    deployment.wait_until_serving(spare).await?;
+    operator::remove_spare(deployment, via).await
 }
 
 pub(super) async fn remove_and_add(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     index: usize,
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
-    let at = (index + 1) % deployment.count();
-    interrupt(
+    let via = (index + 1) % deployment.count();
+    complete_with_optional_crash(
         deployment,
-        &Change::Remove { id: operator::id_of(deployment, index).await? },
-        at,
-        draw,
+        &MembershipChange::Remove { id: operator::member_id(deployment, index).await? },
+        via,
+        params,
     )
     .await?;
-    operator::until_sound(deployment, at).await?;
+    operator::wait_until_healthy(deployment, via).await?;
     deployment.node_mut(index)?.wipe().await?;
     deployment.start_node(index).await?;
-    Change::Add { url: deployment.node(index)?.url() }.complete(deployment, at).await
+    MembershipChange::Add { url: deployment.node(index)?.url() }.complete(deployment, via).await
 }
 
 pub(super) async fn replace(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     index: usize,
-    draw: &Draw,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
-    let lost = operator::id_of(deployment, index).await?;
+    let lost = operator::member_id(deployment, index).await?;
     let change = operator::lose_disk(deployment, index, lost).await?;
-    interrupt(deployment, &change, (index + 1) % deployment.count(), draw).await
+    complete_with_optional_crash(deployment, &change, (index + 1) % deployment.count(), params)
+        .await
 }
 
 pub(super) async fn change_address(
-    deployment: &mut Deployment,
+    deployment: &mut ClusterDeployment,
     index: usize,
 ) -> anyhow::Result<()> {
     deployment.kill_nodes(&[index]).await?;
     deployment.node_mut(index)?.move_to_new_address()?;
     deployment.start_node(index).await?;
     let moved = async {
-        deployment.until_serving(index).await?;
-        Change::Add { url: deployment.node(index)?.url() }
+        deployment.wait_until_serving(index).await?;
+        MembershipChange::Add { url: deployment.node(index)?.url() }
             .complete(deployment, (index + 1) % deployment.count())
             .await
     };
@@ -84,22 +91,22 @@ pub(super) async fn change_address(
 }
 
 /// Completes a change. On the coin, the leader is killed and started again during the first attempt.
-async fn interrupt(
-    deployment: &mut Deployment,
-    change: &Change,
-    at: usize,
-    draw: &Draw,
+async fn complete_with_optional_crash(
+    deployment: &mut ClusterDeployment,
+    change: &MembershipChange,
+    via: usize,
+    params: &FaultParams,
 ) -> anyhow::Result<()> {
-    if draw.coin {
+    if params.coin_flip {
         let (leader, command) =
-            (deployment.leader().await?.index, change.command(deployment.node(at)?));
+            (deployment.leader().await?.index, change.command(deployment.node(via)?));
         let crash = async {
-            tokio::time::sleep(draw.delay).await;
+            tokio::time::sleep(params.delay).await;
             deployment.kill_nodes(&[leader]).await?;
             deployment.start_node(leader).await
         };
         let (_may_fail, crashed) = tokio::join!(operator::run(command), crash);
         crashed?;
     }
-    change.complete(deployment, at).await
+    change.complete(deployment, via).await
 }

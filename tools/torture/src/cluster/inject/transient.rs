@@ -10,40 +10,40 @@ use anyhow::Context as _;
 use kvstore_testkit::{Direction, Flow, Proxy, Signal};
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
-use crate::cluster::deployment::Deployment;
-use crate::cluster::fault::Fault;
-use crate::cluster::node::{Node, Syncs, WallClock};
-use crate::cluster::plan::Draw;
+use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::fault::ClusterFault;
+use crate::cluster::node::{ClockControl, ClusterNode, SyncControl};
+use crate::cluster::plan::FaultParams;
 
 pub(super) const SLOW_SYNC: Duration = Duration::from_millis(150);
 /// The latency in each direction.
 pub(super) const LATENCY: Duration = Duration::from_millis(75);
 
 /// The members at the beginning of a step.
-pub(super) struct Targets {
-    nodes: Vec<Target>,
+pub(super) struct FaultTargets {
+    nodes: Vec<FaultTarget>,
     leader: usize,
 }
 
-struct Target {
+struct FaultTarget {
     links: Arc<Proxy>,
     source: IpAddr,
-    syncs: Syncs,
-    clock: WallClock,
+    syncs: SyncControl,
+    clock: ClockControl,
     /// A pidfd: the other fault may end the process, and its id may be reused.
     process: OwnedFd,
 }
 
-impl Targets {
-    pub(super) fn of(deployment: &Deployment, leader: usize) -> anyhow::Result<Self> {
-        let target = |node: &Node| {
+impl FaultTargets {
+    pub(super) fn new(deployment: &ClusterDeployment, leader: usize) -> anyhow::Result<Self> {
+        let target = |node: &ClusterNode| {
             let pid = node
                 .server
                 .as_ref()
                 .and_then(|server| Pid::from_raw(server.process.pid().cast_signed()));
             let process = pidfd_open(pid.context("a member does not run")?, PidfdFlags::empty())?;
-            anyhow::Ok(Target {
-                links: Arc::clone(&node.links),
+            anyhow::Ok(FaultTarget {
+                links: Arc::clone(&node.proxy),
                 source: node.source,
                 syncs: node.syncs.clone(),
                 clock: node.clock.clone(),
@@ -54,44 +54,51 @@ impl Targets {
     }
 
     /// Begins the fault, waits, and ends it.
-    pub(super) async fn disturb(&self, draw: &Draw) -> anyhow::Result<()> {
+    pub(super) async fn inject(&self, params: &FaultParams) -> anyhow::Result<()> {
         let node = |index: usize| self.nodes.get(index).context("no such node");
         let count = self.nodes.len();
-        let (leader, any, follower) =
-            (node(self.leader)?, node(draw.node(count))?, node(draw.node_but(self.leader, count))?);
-        match draw.fault {
-            Fault::LeaderPaused => leader.pause(draw.length).await,
-            Fault::NodePaused => any.pause(draw.length).await,
-            Fault::LinksCut => leader.links.cut(),
-            Fault::DiskSlow => {
-                any.syncs.delay(SLOW_SYNC)?;
-                tokio::time::sleep(draw.length).await;
-                any.syncs.heal();
+        let (leader, random_node, follower) = (
+            node(self.leader)?,
+            node(params.node(count))?,
+            node(params.node_except(self.leader, count))?,
+        );
+        match params.fault {
+            ClusterFault::LeaderPaused => leader.pause(params.duration).await,
+            ClusterFault::NodePaused => random_node.pause(params.duration).await,
+            ClusterFault::LinksCut => leader.links.cut(),
+            ClusterFault::DiskSlow => {
+                random_node.syncs.delay(SLOW_SYNC)?;
+                tokio::time::sleep(params.duration).await;
+                random_node.syncs.heal();
             }
-            Fault::NetworkLatency => {
+            ClusterFault::NetworkLatency => {
                 self.nodes.iter().for_each(|node| node.links.set_both(Flow::Latency(LATENCY)));
-                heal_after(draw, &self.nodes.iter().collect::<Vec<_>>()).await;
+                heal_after(params, &self.nodes.iter().collect::<Vec<_>>()).await;
             }
-            Fault::WrongClock => {
-                any.clock.shift(draw.clock_error_seconds())?;
-                tokio::time::sleep(draw.length).await;
-                any.clock.shift(0)?;
+            ClusterFault::WrongClock => {
+                random_node.clock.shift(params.clock_offset_seconds())?;
+                tokio::time::sleep(params.duration).await;
+                random_node.clock.shift(0)?;
             }
-            Fault::NodeDeaf | Fault::AnswersLost | Fault::LinksRefused => {
-                match draw.fault {
-                    Fault::NodeDeaf => any.links.set(Direction::ToServer, Flow::Hold),
-                    Fault::AnswersLost => any.links.set(Direction::ToClient, Flow::Hold),
-                    _ => any.links.refuse(),
+            ClusterFault::NodeDeaf | ClusterFault::AnswersLost | ClusterFault::LinksRefused => {
+                match params.fault {
+                    ClusterFault::NodeDeaf => {
+                        random_node.links.set(Direction::ToServer, Flow::Hold)
+                    }
+                    ClusterFault::AnswersLost => {
+                        random_node.links.set(Direction::ToClient, Flow::Hold)
+                    }
+                    _ => random_node.links.refuse(),
                 }
-                heal_after(draw, &[any]).await;
+                heal_after(params, &[random_node]).await;
             }
-            Fault::PartialPartition => {
-                leader.part_from(follower);
-                heal_after(draw, &[leader, follower]).await;
+            ClusterFault::PartialPartition => {
+                leader.partition_from(follower);
+                heal_after(params, &[leader, follower]).await;
             }
-            Fault::LeaderIsolated => {
-                self.nodes.iter().for_each(|other| leader.part_from(other));
-                heal_after(draw, &self.nodes.iter().collect::<Vec<_>>()).await;
+            ClusterFault::LeaderIsolated => {
+                self.nodes.iter().for_each(|other| leader.partition_from(other));
+                heal_after(params, &self.nodes.iter().collect::<Vec<_>>()).await;
             }
             other => anyhow::bail!("{other} is not transient"),
         }
@@ -99,24 +106,24 @@ impl Targets {
     }
 }
 
-impl Target {
-    async fn pause(&self, length: Duration) {
+impl FaultTarget {
+    async fn pause(&self, duration: Duration) {
         pidfd_send_signal(&self.process, Signal::STOP).ok();
-        tokio::time::sleep(length).await;
+        tokio::time::sleep(duration).await;
         pidfd_send_signal(&self.process, Signal::CONT).ok();
     }
 
-    fn part_from(&self, other: &Self) {
+    fn partition_from(&self, other: &Self) {
         self.links.hold_client(other.source);
         other.links.hold_client(self.source);
     }
 }
 
 /// What the links held is lost, or arrives late.
-async fn heal_after(draw: &Draw, nodes: &[&Target]) {
-    tokio::time::sleep(draw.length).await;
+async fn heal_after(params: &FaultParams, nodes: &[&FaultTarget]) {
+    tokio::time::sleep(params.duration).await;
     for node in nodes {
-        if draw.coin {
+        if params.coin_flip {
             node.links.cut();
         }
         node.links.heal();

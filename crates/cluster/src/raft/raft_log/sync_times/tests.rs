@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_delay_is_that_of_most_recent_syncs_or_of_the_running_one() {
+fn delay_is_median_of_recent_syncs_or_age_of_current_sync() {
     let (mut times, mut now, slow) =
         (SyncTimes::default(), Instant::now(), Duration::from_millis(400));
     let mut delays = Vec::new();

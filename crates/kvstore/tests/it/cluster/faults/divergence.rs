@@ -2,103 +2,112 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::rig::{ALL, Rig};
+use super::harness::{ALL, FaultHarness};
 use crate::{
-    cluster::status::wait_until_sound,
+    cluster::status::wait_until_healthy,
     support::running::{eventually, expect_exit, run},
 };
 
-const PAGE: &str = include_str!("../../../../../../docs/operations/cluster.md");
+const MANUAL_PAGE: &str = include_str!("../../../../../../docs/operations/cluster.md");
 const ALARM: &str = "this node has diverged from its cluster";
 /// The machine whose directory holds the disk image of node 1.
 const IMAGE: usize = 3;
 
 /// The indexes of the members' last entries that a node has recorded.
-fn known_log_ends(rig: &Rig, node: usize) -> Vec<u64> {
-    let ends = fs::read_to_string(rig.nodes.data(node).join("LOG_ENDS")).unwrap_or_default();
+fn known_log_ends(harness: &FaultHarness, node: usize) -> Vec<u64> {
+    let ends = fs::read_to_string(harness.nodes.data(node).join("LOG_ENDS")).unwrap_or_default();
     ends.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
 }
 
 #[test]
 fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
-    let mut rig = Rig::three();
-    rig.stop(1);
-    rig.copy_data(1, IMAGE);
-    let before = known_log_ends(&rig, IMAGE).into_iter().max().unwrap_or(0);
-    rig.start(1);
-    (0..5).for_each(|_| rig.put(1, "between"));
+    let mut harness = FaultHarness::with_three_nodes();
+    harness.stop(1);
+    harness.copy_data(1, IMAGE);
+    let before = known_log_ends(&harness, IMAGE).into_iter().max().unwrap_or(0);
+    harness.start(1);
+    (0..5).for_each(|_| harness.put(1, "between"));
     eventually("node 2 knows that all logs have grown", || {
-        known_log_ends(&rig, 2).into_iter().filter(|end| *end > before + 3).count() == 3
+        known_log_ends(&harness, 2).into_iter().filter(|end| *end > before + 3).count() == 3
     });
-    rig.stop(2);
-    rig.copy_data(2, 4);
-    rig.put(1, "last");
-    ALL.into_iter().for_each(|node| rig.kill(node));
+    harness.stop(2);
+    harness.copy_data(2, 4);
+    harness.put(1, "last");
+    ALL.into_iter().for_each(|node| harness.kill(node));
     // The vote request races with the next poll, so one attempt proves little.
     for _ in 0..4 {
-        rig.copy_data(IMAGE, 1);
-        rig.copy_data(4, 2);
-        rig.proxies.iter().for_each(|proxy| proxy.refuse());
-        rig.start(1);
-        rig.start(2);
+        harness.copy_data(IMAGE, 1);
+        harness.copy_data(4, 2);
+        harness.proxies.iter().for_each(|proxy| proxy.refuse());
+        harness.start(1);
+        harness.start(2);
         eventually("a poll has failed", || {
             [1, 2]
                 .into_iter()
-                .all(|node| rig.metric(node, "kvstore_cluster_has_leader") == Some(0.0))
+                .all(|node| harness.metric(node, "kvstore_cluster_has_leader") == Some(0.0))
         });
-        rig.proxies.iter().for_each(|proxy| proxy.heal());
+        harness.proxies.iter().for_each(|proxy| proxy.heal());
         eventually("the rolled-back node raises the alarm", || {
-            assert!(!rig.leads(1) && !rig.leads(2), "a node without the last write was elected");
-            rig.health(1).contains("went back")
+            assert!(
+                !harness.is_leader(1) && !harness.is_leader(2),
+                "a node without the last write was elected"
+            );
+            harness.health(1).contains("went back")
         });
-        assert!(!rig.leads(2), "a node without the last write was elected");
-        ALL.into_iter().for_each(|node| rig.kill(node));
+        assert!(!harness.is_leader(2), "a node without the last write was elected");
+        ALL.into_iter().for_each(|node| harness.kill(node));
     }
 }
 
 /// Node 0 is the only one with the acknowledged key `lost`. Nodes 1 and 2 have continued without it, and have written `instead`.
-fn forked() -> Rig {
-    let mut rig = Rig::three();
-    rig.stop(2);
-    rig.stop(1);
-    rig.copy_data(1, IMAGE);
-    rig.start(1);
-    rig.put(0, "lost");
-    rig.stop(0);
-    rig.stop(1);
-    rig.copy_data(IMAGE, 1);
-    rig.start(1);
-    rig.start(2);
+fn forked_cluster() -> FaultHarness {
+    let mut harness = FaultHarness::with_three_nodes();
+    harness.stop(2);
+    harness.stop(1);
+    harness.copy_data(1, IMAGE);
+    harness.start(1);
+    harness.put(0, "lost");
+    harness.stop(0);
+    harness.stop(1);
+    harness.copy_data(IMAGE, 1);
+    harness.start(1);
+    harness.start(2);
     // The new history gets the later term, and both of its nodes serve.
-    [1, 2, 1, 2].into_iter().for_each(|node| rig.succeed(1, &["cluster", "lead", &rig.url(node)]));
-    rig.put(1, "instead");
-    assert!(!rig.has(1, "lost") && !rig.has(2, "lost"));
-    rig.start(0);
-    eventually("the node with the lost write raises the alarm", || rig.health(0).contains(ALARM));
-    rig
+    [1, 2, 1, 2]
+        .into_iter()
+        .for_each(|node| harness.run_until_success(1, &["cluster", "lead", &harness.url(node)]));
+    harness.put(1, "instead");
+    assert!(!harness.has_key(1, "lost") && !harness.has_key(2, "lost"));
+    harness.start(0);
+    eventually("the node with the lost write raises the alarm", || {
+        harness.health(0).contains(ALARM)
+    });
+    harness
 }
 
 #[test]
 fn the_divergence_alarm_is_visible_everywhere_and_survives_a_restart() {
-    let mut rig = forked();
+    let mut harness = forked_cluster();
     for _ in 0..2 {
-        eventually("the metric is set", || rig.metric(0, "kvstore_cluster_diverged") == Some(1.0));
-        eventually("another node shows the alarm", || rig.status_of(0, 1).contains(ALARM));
-        expect_exit(&rig.at(1).client(&["cluster", "status", "--check"], b""), 1);
+        eventually("the metric is set", || {
+            harness.metric(0, "kvstore_cluster_diverged") == Some(1.0)
+        });
+        eventually("another node shows the alarm", || harness.status_of(0, 1).contains(ALARM));
+        expect_exit(&harness.server(1).client(&["cluster", "status", "--check"], b""), 1);
         for path in ["kv/lost/", "kv/lost/?consistency=stale", "changes/?wait=1"] {
-            let response = rig.at(0).http_get(&format!("/kv-store/v1/{path}"));
+            let response = harness.server(0).http_get(&format!("/kv-store/v1/{path}"));
             assert!(
                 response.starts_with("HTTP/1.1 503") && response.contains("node_diverged"),
                 "{response}"
             );
         }
-        rig.stop(0);
-        rig.start(0);
+        harness.stop(0);
+        harness.start(0);
     }
-    assert_eq!(rig.metric(1, "kvstore_cluster_diverged"), Some(0.0));
+    assert_eq!(harness.metric(1, "kvstore_cluster_diverged"), Some(0.0));
     // The diverged node must not form a majority with another one.
-    rig.kill(2);
-    eventually("writes stop", || rig.request(1, "PUT", "k") >= 503);
+    harness.kill(2);
+    eventually("writes stop", || harness.request(1, "PUT", "k") >= 503);
 }
 
 /// The numbered steps under a heading of the manual. A test must perform all of them, in order.
@@ -106,7 +115,7 @@ struct Procedure(std::vec::IntoIter<&'static str>);
 
 impl Procedure {
     fn under(heading: &str) -> Self {
-        let section = PAGE
+        let section = MANUAL_PAGE
             .split_once(&format!("# {heading}\n"))
             .expect("the heading")
             .1
@@ -158,42 +167,43 @@ impl Drop for Procedure {
     }
 }
 
-fn directory(rig: &Rig, node: usize) -> String {
-    rig.nodes.data(node).display().to_string()
+fn directory(harness: &FaultHarness, node: usize) -> String {
+    harness.nodes.data(node).display().to_string()
 }
 
 #[test]
-fn the_manual_replaces_a_diverged_node() {
-    let (mut rig, mut steps) =
-        (forked(), Procedure::under("Continue with the data of the other nodes"));
-    let server = rig.at(1).url.clone();
-    eventually("another node shows the alarm", || rig.status_of(0, 1).contains(ALARM));
+fn documented_procedure_replaces_a_diverged_node() {
+    let (mut harness, mut steps) =
+        (forked_cluster(), Procedure::under("Continue with the data of the other nodes"));
+    let server = harness.server(1).url.clone();
+    eventually("another node shows the alarm", || harness.status_of(0, 1).contains(ALARM));
     let status = steps.run(&[("KVSTORE_URL", &server)], 0);
     let fields: Vec<_> =
         status.lines().find(|line| line.contains(ALARM)).expect("the alarm").split('\t').collect();
     steps.expect("Stop the diverged node");
-    rig.stop(0);
-    steps.run(&[("DIR", &directory(&rig, 0))], 0);
+    harness.stop(0);
+    steps.run(&[("DIR", &directory(&harness, 0))], 0);
     steps.expect("Start the node");
-    rig.start(0);
+    harness.start(0);
     steps.run(&[("KVSTORE_URL", &server), ("ID", fields[0]), ("URL", fields[1])], 0);
     steps.run(&[("KVSTORE_URL", &server)], 0);
-    assert!(rig.has(0, "instead") && !rig.has(0, "lost"));
-    assert_eq!(rig.metric(0, "kvstore_cluster_diverged"), Some(0.0));
+    assert!(harness.has_key(0, "instead") && !harness.has_key(0, "lost"));
+    assert_eq!(harness.metric(0, "kvstore_cluster_diverged"), Some(0.0));
 }
 
 #[test]
-fn the_manual_continues_with_the_data_of_a_diverged_node() {
-    let (mut rig, mut steps) = (forked(), Procedure::under("Continue with the data of one node"));
+fn documented_procedure_keeps_the_data_of_a_diverged_node() {
+    let (mut harness, mut steps) =
+        (forked_cluster(), Procedure::under("Continue with the data of one node"));
     steps.expect("Stop all nodes");
-    ALL.into_iter().for_each(|node| rig.stop(node));
-    steps.run(&[("DIR", &directory(&rig, 0))], 0);
-    let mut again = Procedure(steps.0.clone().take(1).collect::<Vec<_>>().into_iter());
-    steps.run(&[("DIR", &directory(&rig, 1))], 0);
-    again.run(&[("DIR", &directory(&rig, 2))], 0);
+    ALL.into_iter().for_each(|node| harness.stop(node));
+    steps.run(&[("DIR", &directory(&harness, 0))], 0);
+    let mut repeated_step = Procedure(steps.0.clone().take(1).collect::<Vec<_>>().into_iter());
+    steps.run(&[("DIR", &directory(&harness, 1))], 0);
+    repeated_step.run(&[("DIR", &directory(&harness, 2))], 0);
     steps.expect("Start all nodes");
-    ALL.into_iter().for_each(|node| rig.start(node));
-    steps.run(&[("KVSTORE_URL", &rig.at(0).url)], 0);
-    wait_until_sound(rig.at(1));
-    assert!(rig.has(1, "lost") && !rig.has(1, "instead"));
+    ALL.into_iter().for_each(|node| harness.start(node));
+    steps.run(&[("KVSTORE_URL", &harness.server(0).url)], 0);
+    wait_until_healthy(harness.server(1));
+    assert!(harness.has_key(1, "lost") && !harness.has_key(1, "instead"));
 }

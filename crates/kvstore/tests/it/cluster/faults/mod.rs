@@ -6,6 +6,6 @@ mod clocks;
 mod disks;
 mod divergence;
 mod figures;
+mod harness;
 mod members;
-mod rig;
 mod timing;

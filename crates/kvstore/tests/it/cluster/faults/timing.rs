@@ -1,74 +1,79 @@
 //! Network latency, slow syncs and `--election-timeout-ms`.
 
-use super::rig::{ALL, Rig};
+use super::harness::{ALL, FaultHarness};
 use crate::support::running::{eventually, expect_exit, kvstore, run, text};
 
 #[test]
-fn a_slow_disk_is_reported_but_does_not_move_the_leader() {
-    let rig = Rig::stopped(Some(3_000)).started(&[]);
-    let [leader, first, second] = rig.roles();
-    rig.slow_syncs(leader, 1_200);
-    [first, second].into_iter().for_each(|follower| rig.slow_syncs(follower, 400));
-    let term = rig.metric(first, "kvstore_cluster_term");
-    (0..16).for_each(|_| rig.put(first, "k"));
-    assert_eq!(rig.metric(first, "kvstore_cluster_term"), term, "{}", rig.at(leader).said());
-    assert!(
-        rig.status_of(leader, first).contains("a sync of the log takes"),
+fn slow_disk_is_reported_but_causes_no_leader_change() {
+    let harness = FaultHarness::stopped(Some(3_000)).start_cluster(&[]);
+    let [leader, first, second] = harness.roles();
+    harness.slow_syncs(leader, 1_200);
+    [first, second].into_iter().for_each(|follower| harness.slow_syncs(follower, 400));
+    let term = harness.metric(first, "kvstore_cluster_term");
+    (0..16).for_each(|_| harness.put(first, "k"));
+    assert_eq!(
+        harness.metric(first, "kvstore_cluster_term"),
+        term,
         "{}",
-        rig.status(first)
+        harness.server(leader).log()
+    );
+    assert!(
+        harness.status_of(leader, first).contains("a sync of the log takes"),
+        "{}",
+        harness.status(first)
     );
 }
 
 #[test]
 fn reads_and_writes_succeed_with_a_round_trip_time_of_150_ms() {
-    let rig = Rig::three();
-    rig.set_round_trip(150);
+    let harness = FaultHarness::with_three_nodes();
+    harness.set_round_trip(150);
     for node in ALL.into_iter().cycle().take(9) {
-        assert_eq!(rig.request(node, "GET", "first"), 200, "{}", rig.status(node));
-        rig.put(node, "k");
+        assert_eq!(harness.request(node, "GET", "first"), 200, "{}", harness.status(node));
+        harness.put(node, "k");
     }
 }
 
 #[test]
 fn nodes_with_slow_disks_elect_a_leader_with_a_raised_timeout() {
-    let mut rig = Rig::three();
-    ALL.into_iter().for_each(|node| rig.kill(node));
-    rig.election_timeout_ms = Some(2_400);
+    let mut harness = FaultHarness::with_three_nodes();
+    ALL.into_iter().for_each(|node| harness.kill(node));
+    harness.election_timeout_ms = Some(2_400);
     for node in ALL {
-        rig.slow_syncs(node, 1_200);
+        harness.slow_syncs(node, 1_200);
     }
-    ALL.into_iter().for_each(|node| rig.start(node));
-    rig.put(0, "k");
+    ALL.into_iter().for_each(|node| harness.start(node));
+    harness.put(0, "k");
 }
 
-fn wait_for_diagnosis(rig: &Rig, measurement: &str) {
-    let names_the_cause = |text: String| {
+fn wait_for_diagnosis(harness: &FaultHarness, measurement: &str) {
+    let reports_cause = |text: String| {
         text.contains(measurement) && text.contains("--election-timeout-ms (now 200)")
     };
     eventually("health and status name the cause", || {
         ALL.into_iter()
-            .any(|node| names_the_cause(rig.health(node)) && names_the_cause(rig.status(node)))
+            .any(|node| reports_cause(harness.health(node)) && reports_cause(harness.status(node)))
     });
 }
 
 #[test]
 fn failing_elections_are_explained_by_the_sync_time() {
-    let mut rig = Rig::three();
-    ALL.into_iter().for_each(|node| rig.kill(node));
-    rig.election_timeout_ms = Some(200);
-    ALL.into_iter().for_each(|node| rig.slow_syncs(node, 500));
-    ALL.into_iter().for_each(|node| rig.start(node));
-    wait_for_diagnosis(&rig, "the sync time of the log is");
+    let mut harness = FaultHarness::with_three_nodes();
+    ALL.into_iter().for_each(|node| harness.kill(node));
+    harness.election_timeout_ms = Some(200);
+    ALL.into_iter().for_each(|node| harness.slow_syncs(node, 500));
+    ALL.into_iter().for_each(|node| harness.start(node));
+    wait_for_diagnosis(&harness, "the sync time of the log is");
 }
 
 #[test]
 fn failing_elections_are_explained_by_the_round_trip_time() {
-    let mut rig = Rig::three();
-    ALL.into_iter().for_each(|node| rig.kill(node));
-    rig.election_timeout_ms = Some(200);
-    rig.set_round_trip(240);
-    ALL.into_iter().for_each(|node| rig.start(node));
-    wait_for_diagnosis(&rig, "the round-trip time to another node is");
+    let mut harness = FaultHarness::with_three_nodes();
+    ALL.into_iter().for_each(|node| harness.kill(node));
+    harness.election_timeout_ms = Some(200);
+    harness.set_round_trip(240);
+    ALL.into_iter().for_each(|node| harness.start(node));
+    wait_for_diagnosis(&harness, "the round-trip time to another node is");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{click_line, expect_quiet, line, wait_for};
+use super::{assert_no_errors_or_external_requests, click_row, row_link, wait_for};
 use crate::{
     support::{
         chromium::Browser,
@@ -11,10 +11,10 @@ use crate::{
     web::browser::run_example,
 };
 
-const OWN: &str = "s3cret";
+const ROOT_TOKEN: &str = "s3cret";
 
 fn log_in(browser: &Browser, token: &str) {
-    browser.paste_in("#token", token);
+    browser.paste_into("#token", token);
     browser.click("#login button");
 }
 
@@ -22,12 +22,12 @@ fn log_in(browser: &Browser, token: &str) {
 fn open_as(browser: &Browser, server: &Server, name: &str, grants: &serde_json::Value) {
     browser.open_tab(&format!("{}/kv-store/admin/", server.url));
     let request = json!({
-        "method": "POST", "headers": { "Authorization": format!("Bearer {OWN}"), "Content-Type": "application/json" },
+        "method": "POST", "headers": { "Authorization": format!("Bearer {ROOT_TOKEN}"), "Content-Type": "application/json" },
         "body": json!({ "name": name, "grants": grants }).to_string(),
     });
-    let made =
+    let token =
         browser.run(&format!("return fetch('../v1/tokens/', {request}).then((answer) => answer.json()).then(({{ token }}) => token)"));
-    log_in(browser, made.as_str().expect("a token"));
+    log_in(browser, token.as_str().expect("a token"));
 }
 
 /// Those of the controls that change something which are offered.
@@ -40,14 +40,14 @@ fn controls(browser: &Browser) -> serde_json::Value {
 
 /// A token with a prefix got an error and an empty field, and one that reads learnt so after the work.
 #[test]
-fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", OWN)]);
+fn token_opens_its_prefix_and_sees_only_permitted_controls() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     for key in ["team/plan", "team/ada/todo", "public/news", "private"] {
-        expect_exit(&server.client(&["put", key, key, "--token", OWN], b""), 0);
+        expect_exit(&server.client(&["put", key, key, "--token", ROOT_TOKEN], b""), 0);
     }
     let browser = Browser::start();
-    let shows = |value: &str| {
+    let wait_for_value = |value: &str| {
         browser.wait(value, &format!("document.getElementById('text')?.value === {value:?}"))
     };
 
@@ -64,15 +64,15 @@ fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
         ),
         json!(["public/", "team/"])
     );
-    click_line(&browser, "team/");
-    click_line(&browser, "plan");
-    shows("team/plan");
+    click_row(&browser, "team/");
+    click_row(&browser, "plan");
+    wait_for_value("team/plan");
     assert_eq!(controls(&browser), json!([]));
     assert_eq!(
         browser.run("return document.getElementById('text').readOnly && document.querySelector('#account .tag').innerText"),
         "read only"
     );
-    browser.picture("data-read-only");
+    browser.screenshot("data-read-only");
 
     open_as(
         &browser,
@@ -80,15 +80,15 @@ fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
         "ada",
         &json!([{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/"] }]),
     );
-    click_line(&browser, "plan");
-    shows("team/plan");
+    click_row(&browser, "plan");
+    wait_for_value("team/plan");
     assert_eq!(controls(&browser), json!(["new", "import", "duplicate"]));
     browser.click("#new");
     browser
         .wait("a key that it may write", "document.getElementById('key')?.value === 'team/ada/'");
-    click_line(&browser, "ada/");
-    click_line(&browser, "todo");
-    shows("team/ada/todo");
+    click_row(&browser, "ada/");
+    click_row(&browser, "todo");
+    wait_for_value("team/ada/todo");
     assert_eq!(
         controls(&browser),
         json!([
@@ -108,43 +108,43 @@ fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
     browser.click("#account");
     wait_for(&browser, "write on team/ada/");
     browser.click("#log-out");
-    log_in(&browser, OWN);
-    browser.wait("all keys", &format!("{} !== undefined", line("private")));
+    log_in(&browser, ROOT_TOKEN);
+    browser.wait("all keys", &format!("{} !== undefined", row_link("private")));
 
     // The logo led out of the data browser.
     browser.click("#tokens-link");
     wait_for(&browser, "write on team/ada/");
     browser.click(".home");
-    browser.wait("the keys again", &format!("{} !== undefined", line("private")));
-    expect_quiet(&browser, &server, "401");
+    browser.wait("the keys again", &format!("{} !== undefined", row_link("private")));
+    assert_no_errors_or_external_requests(&browser, &server, "401");
     drop(browser);
     server.stop();
 }
 
 #[test]
-fn a_link_has_the_folder_of_its_key_and_copied_code_reads_it() {
+fn copied_link_opens_the_keys_folder_and_copied_code_reads_the_key() {
     const KEY: &str = "notes/it's \"$(exit 1)\" \\ `a` & 日本🎉";
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", OWN)]);
-    expect_exit(&server.client(&["put", KEY, "the value", "--token", OWN], b""), 0);
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    expect_exit(&server.client(&["put", KEY, "the value", "--token", ROOT_TOKEN], b""), 0);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#q=exit", server.url));
-    log_in(&browser, OWN);
-    click_line(&browser, KEY);
-    let copied = |what: &str| {
+    log_in(&browser, ROOT_TOKEN);
+    click_row(&browser, KEY);
+    let copied = |kind: &str| {
         browser.run("window.copied = null; navigator.clipboard.writeText = async (text) => { window.copied = text; }");
         browser.click("#key-menu summary");
-        browser.click(&format!("#copy-{what}"));
-        browser.wait(what, "window.copied");
+        browser.click(&format!("#copy-{kind}"));
+        browser.wait(kind, "window.copied");
         browser.run("return window.copied").as_str().expect("a text").to_owned()
     };
     for language in ["curl", "javascript", "python"] {
         let code = copied(language);
-        assert!(!code.contains(OWN), "the token is in {code}");
-        assert_eq!(run_example(language, &code, OWN).trim_end(), "the value", "{code}");
+        assert!(!code.contains(ROOT_TOKEN), "the token is in {code}");
+        assert_eq!(run_example(language, &code, ROOT_TOKEN).trim_end(), "the value", "{code}");
     }
     browser.open_tab(&copied("link"));
-    log_in(&browser, OWN);
+    log_in(&browser, ROOT_TOKEN);
     browser.wait(
         "the key in its folder",
         "document.querySelector('#list [aria-current]') && document.querySelector('#path a:last-child').innerText === 'notes'",

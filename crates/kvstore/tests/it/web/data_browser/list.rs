@@ -2,7 +2,10 @@
 
 use serde_json::json;
 
-use super::{click_line, expect_quiet, import, import_items, line, open, wait_for};
+use super::{
+    assert_no_errors_or_external_requests, click_row, import, import_items, open, row_link,
+    wait_for,
+};
 use crate::support::{
     chromium::Browser,
     running::{Server, expect_exit},
@@ -12,12 +15,12 @@ use crate::support::{
 const GIF: &str = "R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7";
 
 #[track_caller]
-fn wait_for_line(browser: &Browser, name: &str, text: &str) {
+fn wait_for_row(browser: &Browser, name: &str, text: &str) {
     browser.wait(
         text,
         &format!(
             "{}?.closest('.row').innerText.replace(/\\s+/g, ' ').includes({text:?})",
-            line(name)
+            row_link(name)
         ),
     );
 }
@@ -33,9 +36,9 @@ fn wait_for_first_keys(browser: &Browser, names: &[&str]) {
 
 /// Folders had "1,000+ keys", and a total of more than a thousand stayed as it was until a reload.
 #[test]
-fn counts_are_exact_have_shares_and_follow_changes() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn counts_are_exact_show_percentages_and_update_live() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     import(
         &server,
         (0..12_000)
@@ -44,28 +47,28 @@ fn counts_are_exact_have_shares_and_follow_changes() {
     );
     let browser = Browser::start();
     open(&browser, &server);
-    wait_for_line(&browser, "big/", "12,000 keys 80%");
-    wait_for_line(&browser, "small/", "3,000 keys 20%");
+    wait_for_row(&browser, "big/", "12,000 keys 80%");
+    wait_for_row(&browser, "small/", "3,000 keys 20%");
     assert_eq!(browser.run("return document.querySelector('.meter span').style.width"), "80%");
-    browser.picture("data-shares");
+    browser.screenshot("data-shares");
     import(&server, ["small/new".to_owned()]);
-    wait_for_line(&browser, "small/", "3,001 keys");
+    wait_for_row(&browser, "small/", "3,001 keys");
     wait_for(&browser, "15,001 keys");
-    expect_quiet(&browser, &server, "");
+    assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
 }
 
 #[test]
-fn the_list_is_turned_round_and_sorted_by_time() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn list_can_be_reversed_and_sorted_by_time() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let put = |key: &str| expect_exit(&server.client(&["put", key, "again"], b""), 0);
     import(&server, (0..450).map(|number| format!("jobs/{number:03}")));
     put("jobs/007");
     let browser = Browser::start();
     open(&browser, &server);
-    click_line(&browser, "jobs/");
+    click_row(&browser, "jobs/");
     browser.click("#order option[value=reverse]");
     wait_for_first_keys(&browser, &["449", "448"]);
     put("jobs/450");
@@ -81,16 +84,16 @@ fn the_list_is_turned_round_and_sorted_by_time() {
     );
     browser.open_tab(browser.run("return location.href").as_str().expect("a link"));
     wait_for_first_keys(&browser, &["100", "450", "007"]);
-    expect_quiet(&browser, &server, "");
+    assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
 }
 
 /// Each line asked for its own value.
 #[test]
-fn values_come_with_their_page_and_a_picture_is_known_by_its_bytes() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn values_load_with_their_page_and_images_are_detected_by_content() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let items = [
         json!({ "key": "document", "value": { "a": 1 } }),
         json!({ "key": "large", "value": "x".repeat(70_000), "content_type": "text/plain" }),
@@ -102,35 +105,35 @@ fn values_come_with_their_page_and_a_picture_is_known_by_its_bytes() {
     import(&server, (0..30).map(|number| format!("text {number:02}")));
     let browser = Browser::start();
     open(&browser, &server);
-    wait_for_line(&browser, "text 09", "of text 09 10 B");
-    wait_for_line(&browser, "large", "text/plain 68 KiB");
+    wait_for_row(&browser, "text 09", "of text 09 10 B");
+    wait_for_row(&browser, "large", "text/plain 68 KiB");
     browser.wait("a thumbnail", "document.querySelector('#list .sign img')?.naturalWidth === 1");
     let kinds = browser.run("return [...document.querySelectorAll('#list .key .sign')].slice(0, 6).map((sign) => sign.dataset.kind)");
     assert_eq!(kinds, json!(["json", "text", "number", "picture", "bytes", "text"]));
-    let single: Vec<_> =
+    let single_key_requests: Vec<_> =
         browser.requests().into_iter().filter(|url| url.contains("?key=")).collect();
     assert_eq!(
-        single,
+        single_key_requests,
         [format!("{}/kv-store/v1/kv/?key=pixel&raw=true", server.url)],
         "the thumbnail alone is asked for"
     );
-    click_line(&browser, "pixel");
+    click_row(&browser, "pixel");
     browser.wait("the picture", "document.querySelector('#value img')?.naturalWidth === 1");
-    expect_quiet(&browser, &server, "");
+    assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
 }
 
 #[test]
 fn a_phone_shows_values_and_selects_without_a_mouse() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     import(&server, ["one", "two", "folder/1"].map(str::to_owned));
     let browser = Browser::start();
     browser.resize(390, 800);
     open(&browser, &server);
-    wait_for_line(&browser, "one", "of one");
-    wait_for_line(&browser, "folder/", "1 key 33%");
+    wait_for_row(&browser, "one", "of one");
+    wait_for_row(&browser, "folder/", "1 key 33%");
     let is_below =
         "const [name, value] = ['.name', '.preview'].map((cell) => document.querySelector(`.key ${cell}`).getBoundingClientRect());
         return value.width > 100 && value.top >= name.bottom - 1 && value.left === name.left";
@@ -143,27 +146,27 @@ fn a_phone_shows_values_and_selects_without_a_mouse() {
     browser.click("[aria-label='Select two']");
     wait_for(&browser, "2 keys selected");
     assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true);
-    browser.picture("data-phone");
+    browser.screenshot("data-phone");
     drop(browser);
     server.stop();
 }
 
 /// WCAG 2.2, 1.4.11.
 #[test]
-fn frames_of_fields_have_a_contrast_of_three() {
+fn input_borders_have_a_contrast_ratio_of_at_least_three() {
     const CONTRAST: &str = "
         const luminance = (color) => color.match(/\\d+/g).slice(0, 3).map((part) => ((part / 255 + 0.055) / 1.055) ** 2.4)
           .reduce((sum, part, at) => sum + part * [0.2126, 0.7152, 0.0722][at], 0.05);
         const { borderTopColor, backgroundColor } = getComputedStyle(document.getElementById('search'));
         const [dark, light] = [borderTopColor, backgroundColor].map(luminance).sort((one, other) => one - other);
         return light / dark";
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
     wait_for(&browser, "No keys here yet");
     for scheme in ["light", "dark"] {
-        browser.prefer(scheme);
+        browser.set_color_scheme(scheme);
         let contrast = browser.run(CONTRAST).as_f64().expect("a number");
         assert!(contrast >= 3.0, "{scheme}: {contrast}");
     }

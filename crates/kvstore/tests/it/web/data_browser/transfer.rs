@@ -2,21 +2,23 @@
 
 use serde_json::{Value, json};
 
-use super::{click_line, drop_file, expect_quiet, import_items, keys, open, wait_for};
+use super::{
+    assert_no_errors_or_external_requests, click_row, drop_file, import_items, keys, open, wait_for,
+};
 use crate::support::{
     chromium::Browser,
     running::{Server, expect_exit},
 };
 
 /// Drops a file onto the list, and goes on to the dialog of the import.
-pub(crate) fn offer(browser: &Browser, name: &str, text: &str) {
+pub(crate) fn open_import_dialog(browser: &Browser, name: &str, text: &str) {
     drop_file(browser, "#list", name, text);
     browser.click("#ask button[value=choice]");
     wait_for(browser, &format!("Import {name}"));
 }
 
 /// Confirms the dialog of an import, and waits for its end.
-pub(crate) fn confirm(browser: &Browser, stored: &str) {
+pub(crate) fn confirm_import(browser: &Browser, stored: &str) {
     browser
         .wait("a file without faults", "document.getElementById('import-ok')?.disabled === false");
     browser.click("#import-ok");
@@ -27,31 +29,35 @@ pub(crate) fn confirm(browser: &Browser, stored: &str) {
 }
 
 #[track_caller]
-fn expect_fault(browser: &Browser, fault: &str) {
-    let said = format!("document.getElementById('import-fault')?.textContent.includes({fault:?})");
-    browser.wait(fault, &format!("{said} && document.getElementById('import-ok').disabled"));
+fn expect_validation_error(browser: &Browser, error: &str) {
+    let shows_error =
+        format!("document.getElementById('import-fault')?.textContent.includes({error:?})");
+    browser.wait(error, &format!("{shows_error} && document.getElementById('import-ok').disabled"));
 }
 
 #[test]
-fn tables_are_read_and_written_as_by_the_command_line() {
+fn csv_import_and_export_match_the_command_line() {
     const CASES: &str = include_str!("../../../tables.json");
     let cases: Value = serde_json::from_str(CASES).expect("JSON");
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     // A page that does not follow the changes.
     browser.open(&format!("{}/kv-store/admin/#nodes", server.url));
     for kind in ["import", "export"] {
-        let all =
-            cases.get(kind).and_then(Value::as_array).filter(|all| !all.is_empty()).expect("cases");
+        let cases_of_kind = cases
+            .get(kind)
+            .and_then(Value::as_array)
+            .filter(|cases_of_kind| !cases_of_kind.is_empty())
+            .expect("cases");
         // A script has a deadline.
-        for some in all.chunks(10) {
-            let faults = browser.run(&format!(
+        for chunk in cases_of_kind.chunks(10) {
+            let failures = browser.run(&format!(
                 "return ({})({{ import: [], export: [], {kind}: {} }})",
                 include_str!("tables.js"),
-                json!(some)
+                json!(chunk)
             ));
-            assert_eq!(faults, json!([]));
+            assert_eq!(failures, json!([]));
         }
     }
     drop(browser);
@@ -59,25 +65,25 @@ fn tables_are_read_and_written_as_by_the_command_line() {
 }
 
 #[test]
-fn a_table_becomes_documents_with_the_key_and_numbers_that_are_chosen() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn csv_import_uses_the_selected_key_and_numeric_columns() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
-    offer(
+    open_import_dialog(
         &browser,
         "people.csv",
         "Customers\r\nname;id;zip;total\r\nAda;7;01234;-7,50\r\nBob;8;;1\r\n",
     );
     browser.click("#import-key option[value='=id']");
-    browser.type_in("#import-prefix", "customer:");
+    browser.type_into("#import-prefix", "customer:");
     browser.click("[name=numbers][value=name]");
-    expect_fault(&browser, "Row 3: column \"name\": \"Ada\" is no number");
+    expect_validation_error(&browser, "Row 3: column \"name\": \"Ada\" is no number");
     browser.click("[name=numbers][value=name]");
     browser.click("[name=numbers][value=total]");
     wait_for(&browser, "\"total\":-7.50");
-    browser.picture("data-import");
-    confirm(&browser, "2 entries");
+    browser.screenshot("data-import");
+    confirm_import(&browser, "2 entries");
     assert_eq!(
         expect_exit(&server.client(&["get", "customer:7"], b""), 0),
         r#"{"name":"Ada","zip":"01234","total":-7.50}"#
@@ -85,28 +91,28 @@ fn a_table_becomes_documents_with_the_key_and_numbers_that_are_chosen() {
     // The count stayed as it was before an import.
     browser.wait("the count", "document.getElementById('total').innerText.trim() === '2 keys'");
     // Neither a row with more named cells than the header, nor one with many commas, is taken for it.
-    for table in
+    for csv in
         [",name,city\n0,Ada,Bath\n1,Bob,Ulm\n", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n"]
     {
-        offer(&browser, "header.csv", table);
-        browser.wait(table, "[...document.querySelectorAll('#import-sample dt')].map((key) => key.innerText).join() === 'Ada,Bob'");
+        open_import_dialog(&browser, "header.csv", csv);
+        browser.wait(csv, "[...document.querySelectorAll('#import-sample dt')].map((key) => key.innerText).join() === 'Ada,Bob'");
         browser.click("#import-form [value=cancel]");
     }
-    expect_quiet(&browser, &server, "");
+    assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
 }
 
 /// The members of a single row, or of a page of rows, became keys over those that were there.
 #[test]
-fn a_form_is_never_guessed_from_one_member() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn import_format_is_never_guessed_from_a_single_field() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     let browser = Browser::start();
     open(&browser, &server);
-    let whole = r#""version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z""#;
-    for (name, text, fault) in [
+    let metadata = r#""version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z""#;
+    for (name, text, error) in [
         (
             "row.ndjson",
             "{\"id\":\"1\",\"name\":\"Ann\"}\n",
@@ -120,8 +126,8 @@ fn a_form_is_never_guessed_from_one_member() {
             "Line 3: the member \"tll\" is unknown",
         ),
     ] {
-        offer(&browser, name, text);
-        expect_fault(&browser, fault);
+        open_import_dialog(&browser, name, text);
+        expect_validation_error(&browser, error);
         browser.click("#import-form [value=cancel]");
     }
     drop_file(&browser, "#list", "cut.json", "{\"a\": 1,\n \"b\": ");
@@ -129,30 +135,34 @@ fn a_form_is_never_guessed_from_one_member() {
     wait_for(&browser, "Line 2, column 7: the document ends too early.");
     assert_eq!(keys(&server), "");
 
-    offer(&browser, "mongo.ndjson", "{\"_id\":{\"$oid\":\"65f0\"},\"n\":9007199254740993}\n");
+    open_import_dialog(
+        &browser,
+        "mongo.ndjson",
+        "{\"_id\":{\"$oid\":\"65f0\"},\"n\":9007199254740993}\n",
+    );
     browser.click("#import-key option[value='=/_id/$oid']");
-    confirm(&browser, "1 entry");
+    confirm_import(&browser, "1 entry");
     assert_eq!(get("65f0"), "{\"_id\":{\"$oid\":\"65f0\"},\"n\":9007199254740993}");
-    offer(
+    open_import_dialog(
         &browser,
         "later.ndjson",
         &["a", "b"]
             .map(|key| {
-                format!("{{\"key\":\"{key}\",\"value\":\"of {key}\",{whole},\"owner\":1}}\n")
+                format!("{{\"key\":\"{key}\",\"value\":\"of {key}\",{metadata},\"owner\":1}}\n")
             })
             .concat(),
     );
     wait_for(&browser, "2 entries had the member \"owner\" of a later version");
-    confirm(&browser, "2 entries");
+    confirm_import(&browser, "2 entries");
     assert_eq!(get("b"), "of b");
     drop(browser);
     server.stop();
 }
 
 #[test]
-fn files_of_other_stores_give_the_entries_of_the_command_line() {
-    let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
-    let [by_page, by_command] = folders.each_ref().map(|folder| Server::start(folder.path(), &[]));
+fn imports_from_other_stores_match_the_command_line() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let [by_page, by_command] = dirs.each_ref().map(|dir| Server::start(dir.path(), &[]));
     let browser = Browser::start();
     open(&browser, &by_page);
     let deno = concat!(
@@ -180,8 +190,8 @@ fn files_of_other_stores_give_the_entries_of_the_command_line() {
         ("{\n \"header\": \"a map\",\n \"nested\": {\n  \"a\": 1.10\n }\n}\n", "2 entries"),
         (r#"{"items":[{"key":"batch","value":[1]}]}"#, "1 entry"),
     ] {
-        offer(&browser, "other.json", text);
-        confirm(&browser, stored);
+        open_import_dialog(&browser, "other.json", text);
+        confirm_import(&browser, stored);
         expect_exit(&by_command.client(&["import", "-"], text.as_bytes()), 0);
     }
     let [page, command] =
@@ -194,9 +204,9 @@ fn files_of_other_stores_give_the_entries_of_the_command_line() {
 
 /// The page refused the table of `kvstore export`, and had none of its own.
 #[test]
-fn exports_are_those_of_the_command_line_and_come_back() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn exports_match_the_command_line_and_round_trip() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let export =
         |options: &[&str]| expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
     let items = [
@@ -212,7 +222,7 @@ fn exports_are_those_of_the_command_line_and_come_back() {
     let before = export(&[]);
     let browser = Browser::start();
     open(&browser, &server);
-    click_line(&browser, "shop/");
+    click_row(&browser, "shop/");
     for (clicks, options) in [
         (&["[name=compact]"][..], &["--compact"][..]),
         (&["[value=entries]", "option[value=',']"], &["--format", "csv"]),
@@ -238,8 +248,8 @@ fn exports_are_those_of_the_command_line_and_come_back() {
         assert_eq!(file, export(options), "{options:?}");
         if options != ["--compact"] {
             expect_exit(&server.client(&["put", "shop/1", "changed"], b""), 0);
-            offer(&browser, "kvstore.txt", file.as_str().expect("a text"));
-            confirm(&browser, "4 entries");
+            open_import_dialog(&browser, "kvstore.txt", file.as_str().expect("a text"));
+            confirm_import(&browser, "4 entries");
             assert_eq!(export(&[]), before, "{options:?}");
         }
     }

@@ -2,7 +2,10 @@
 
 use serde_json::json;
 
-use super::{click_line, expect_quiet, import, import_items, keys, line, open, wait_for};
+use super::{
+    assert_no_errors_or_external_requests, click_row, import, import_items, keys, open, row_link,
+    wait_for,
+};
 use crate::support::{
     chromium::Browser,
     running::{Server, expect_exit},
@@ -18,9 +21,9 @@ fn delete_folder(browser: &Browser) {
 }
 
 #[test]
-fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let get = |key: &str| server.client(&["get", key], b"").stdout;
     let items = [
         json!({ "key": "a/bytes", "value": "/wA=", "encoding": "base64", "content_type": "image/png", "ttl": 7200 }),
@@ -41,14 +44,14 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
     let browser = Browser::start();
     open(&browser, &server);
     browser.run(HOLD_TIMERS);
-    click_line(&browser, "a/");
-    browser.wait("the folder", &format!("{} !== undefined", line("text")));
+    click_row(&browser, "a/");
+    browser.wait("the folder", &format!("{} !== undefined", row_link("text")));
     delete_folder(&browser);
     wait_for(&browser, "You can undo it for ten seconds.");
     browser.click("#ask-ok");
     wait_for(&browser, "5 keys deleted.");
     assert_eq!(keys(&server), "");
-    browser.picture("data-undo");
+    browser.screenshot("data-undo");
     expect_exit(&server.client(&["put", "a/taken", "newer"], b""), 0);
     browser.click(".undo button");
     wait_for(&browser, "4 keys restored. 1 key written since then kept the newer value.");
@@ -61,7 +64,7 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
     );
 
     let delete_key = || {
-        click_line(&browser, "bytes");
+        click_row(&browser, "bytes");
         wait_for(&browser, "image/png");
         wait_for(&browser, "expires in 1 hour");
         browser.click("#key-menu summary");
@@ -69,7 +72,7 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
         browser.click("#ask-ok");
         browser.wait(
             "the offer",
-            &format!("document.querySelector('.undo') && {} === undefined", line("bytes")),
+            &format!("document.querySelector('.undo') && {} === undefined", row_link("bytes")),
         );
     };
     delete_key();
@@ -79,16 +82,16 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
     browser.run("window.held.forEach((call) => call())");
     browser.wait("no offer after ten seconds", "!document.querySelector('.undo')");
     expect_exit(&server.client(&["get", "a/bytes"], b""), 1);
-    expect_quiet(&browser, &server, "412");
+    assert_no_errors_or_external_requests(&browser, &server, "412");
     drop(browser);
     server.stop();
 }
 
 /// A pattern for JSON strings ran out of stack.
 #[test]
-fn a_value_of_megabytes_with_many_escapes_is_kept_for_its_undo() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn large_value_with_many_escapes_is_saved_for_undo() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
     let is_kept =
@@ -102,15 +105,15 @@ fn a_value_of_megabytes_with_many_escapes_is_kept_for_its_undo() {
 }
 
 #[test]
-fn a_deletion_beyond_what_the_page_keeps_says_so_beforehand() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &[]);
+fn deletion_above_the_undo_limit_warns_in_advance() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(dir.path(), &[]);
     import(&server, (0..10_001).map(|number| number.to_string()));
     let browser = Browser::start();
     open(&browser, &server);
     delete_folder(&browser);
     wait_for(&browser, "This can't be undone.");
-    browser.type_in("#answer", "delete");
+    browser.type_into("#answer", "delete");
     browser.click("#ask-ok");
     wait_for(&browser, "10,001 keys deleted.");
     assert_eq!(browser.run("return document.querySelector('.undo') === null"), true);

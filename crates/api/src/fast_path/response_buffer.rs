@@ -1,0 +1,172 @@
+//! Answers of the fast path as bytes: short ones in one piece, with the fields in the order in which hyper sends them.
+
+use std::{
+    cell::RefCell,
+    io::Write as _,
+    time::{Duration, Instant},
+};
+
+use http::{StatusCode, header};
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use kvstore_net::ConnectionCloser;
+use kvstore_types::{Entry, Key};
+
+use crate::{
+    request::key,
+    response::Response,
+    serializers::{entry::write_entry, time::http_date_now},
+};
+
+/// A longer body is sent as it is made, which is hyper's business.
+const BODY_BYTES_MAX: u64 = 16 << 10;
+/// Capacity that each buffer keeps between answers, outside the memory budget.
+const RETAINED_BYTES_MAX: usize = 8 << 10;
+
+/// Answers that are to be sent together.
+pub(super) struct ResponseBuffer<'a> {
+    closing: &'a ConnectionCloser,
+    pub(super) bytes: Vec<u8>,
+    /// The last one says that the connection is closed after it.
+    pub(super) closes_connection: bool,
+    /// A body that is being made.
+    body: Vec<u8>,
+}
+
+impl<'a> ResponseBuffer<'a> {
+    pub(super) const fn new(closing: &'a ConnectionCloser) -> Self {
+        Self { closing, bytes: Vec::new(), closes_connection: false, body: Vec::new() }
+    }
+
+    /// Adds the answer that shows an entry. `stored` names the key where it was written, and says whether it was absent before.
+    pub(super) fn entry(&mut self, entry: &Entry, stored: Option<(&Key, bool)>) {
+        let mut body = std::mem::take(&mut self.body);
+        write_entry(&mut body, entry);
+        let out = &mut self.bytes;
+        out.reserve(512 + body.len());
+        let is_new = stored.is_some_and(|(_, is_new)| is_new);
+        out.extend_from_slice(if is_new {
+            b"HTTP/1.1 201 Created\r\n"
+        } else {
+            b"HTTP/1.1 200 OK\r\n"
+        });
+        let is_cacheable = entry.header.expires_at.is_none();
+        out.extend_from_slice(if is_cacheable {
+            b"cache-control: no-cache\r\n"
+        } else {
+            b"cache-control: no-store\r\n"
+        });
+        out.extend_from_slice(b"vary: Accept\r\ncontent-type: application/json\r\netag: \"");
+        write_number(out, entry.header.revision.0);
+        out.extend_from_slice(b"\"\r\n");
+        if let Some(location) = stored.filter(|_| is_new).and_then(|(name, _)| key::location(name))
+        {
+            write_header(out, "location", location.as_bytes());
+        }
+        if let Some(name) = stored.and_then(|(name, _)| key::header_value(name)) {
+            write_header(out, "kv-key", name.as_bytes());
+        }
+        self.finish_headers(Some(body.len()));
+        self.bytes.extend_from_slice(&body);
+        body.clear();
+        body.shrink_to(RETAINED_BYTES_MAX);
+        self.body = body;
+    }
+
+    /// Forgets the answers once they are sent.
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.bytes.shrink_to(RETAINED_BYTES_MAX);
+    }
+
+    /// Adds an answer of the views. Gives back one that only hyper can send: it is long, or ends the connection.
+    pub(super) async fn push_response(
+        &mut self,
+        response: Response,
+    ) -> Result<Option<Response>, axum::Error> {
+        let is_short =
+            response.body().size_hint().exact().is_some_and(|length| length <= BODY_BYTES_MAX);
+        if !is_short || response.headers().contains_key(header::CONNECTION) {
+            return Ok(Some(response));
+        }
+        let (head, body) = response.into_parts();
+        let body = body.collect().await?.to_bytes();
+        // Writing to a Vec can't fail.
+        let _ = write!(self.bytes, "HTTP/1.1 {}\r\n", head.status);
+        for (name, value) in &head.headers {
+            write_header(&mut self.bytes, name.as_str(), value.as_bytes());
+        }
+        let has_length = !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        self.finish_headers(has_length.then_some(body.len()));
+        self.bytes.extend_from_slice(&body);
+        Ok(None)
+    }
+
+    /// Adds the fields that each answer has, and the end of the head.
+    fn finish_headers(&mut self, length: Option<usize>) {
+        let out = &mut self.bytes;
+        if self.closing.is_draining() {
+            self.closes_connection = true;
+            write_header(out, "connection", b"close");
+        }
+        if let Some(length) = length {
+            out.extend_from_slice(b"content-length: ");
+            write_number(out, length as u64);
+            out.extend_from_slice(b"\r\n");
+        }
+        out.extend_from_slice(b"date: ");
+        write_date(out);
+        out.extend_from_slice(b"\r\n\r\n");
+    }
+}
+
+fn write_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value);
+    out.extend_from_slice(b"\r\n");
+}
+
+fn write_number(out: &mut Vec<u8>, number: u64) {
+    // Writing to a Vec can't fail.
+    let _ = write!(out, "{number}");
+}
+
+fn write_date(out: &mut Vec<u8>) {
+    /// For how long a text is used again.
+    const CACHE_DURATION: Duration = Duration::from_millis(500);
+    thread_local!(static CACHED_DATE: RefCell<(Option<Instant>, String)> = const { RefCell::new((None, String::new())) });
+    CACHED_DATE.with_borrow_mut(|(formatted_at, text)| {
+        if formatted_at.is_none_or(|at| at.elapsed() >= CACHE_DURATION) {
+            *text = http_date_now();
+            *formatted_at = Some(Instant::now());
+        }
+        out.extend_from_slice(text.as_bytes());
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_types::{Header, Revision, Timestamp, Value};
+
+    use super::*;
+
+    #[test]
+    fn buffers_shrink_after_a_large_response() {
+        let (at, closing) = (Timestamp::ZERO, ConnectionCloser::default());
+        let header = Header {
+            version: 1,
+            revision: Revision(1),
+            created_at: at,
+            updated_at: at,
+            expires_at: None,
+            value_len: 4_096,
+        };
+        let entry = Entry::new(Key::new("a").unwrap(), header, Value::from("\u{1}".repeat(4_096)));
+        let mut responses = ResponseBuffer::new(&closing);
+        responses.entry(&entry, None);
+        assert!(responses.bytes.len() > 3 * RETAINED_BYTES_MAX, "each byte is escaped");
+        responses.clear();
+        assert!(responses.bytes.capacity().max(responses.body.capacity()) <= RETAINED_BYTES_MAX);
+    }
+}

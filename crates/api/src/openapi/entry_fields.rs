@@ -1,0 +1,46 @@
+//! The members of an entry in each schema that shows one, from the list of `WireEntry`.
+
+use kvstore_types::{MemberForm, WireEntry, WireMember};
+use utoipa::{
+    Modify,
+    openapi::{
+        KnownFormat, ObjectBuilder, OpenApi as Model, RefOr, Schema, SchemaFormat, Type,
+        schema::SchemaType,
+    },
+};
+
+/// Adds the members that a schema does not describe in its own way.
+pub(super) struct AddEntryFields;
+
+impl Modify for AddEntryFields {
+    fn modify(&self, model: &mut Model) {
+        for (name, is_full_entry) in [("Entry", true), ("ListedEntry", true), ("Change", false)] {
+            let schema =
+                model.components.as_mut().and_then(|components| components.schemas.get_mut(name));
+            let Some(RefOr::T(Schema::Object(object))) = schema else { continue };
+            for field in WireEntry::MEMBERS {
+                if !object.properties.contains_key(field.name) {
+                    object.properties.insert(field.name.into(), property(&field).into());
+                    object
+                        .required
+                        .extend((is_full_entry && !field.is_optional).then(|| field.name.into()));
+                }
+            }
+        }
+    }
+}
+
+fn property(field: &WireMember) -> ObjectBuilder {
+    let property = ObjectBuilder::new().description(Some(field.description));
+    let format = |format| Some(SchemaFormat::KnownFormat(format));
+    match field.form {
+        MemberForm::Json => property.schema_type(SchemaType::AnyValue),
+        MemberForm::Text => property.schema_type(Type::String),
+        MemberForm::Counter => {
+            property.schema_type(Type::Integer).format(format(KnownFormat::Int64)).minimum(Some(1))
+        }
+        MemberForm::Time => {
+            property.schema_type(Type::String).format(format(KnownFormat::DateTime))
+        }
+    }
+}

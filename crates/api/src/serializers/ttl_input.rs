@@ -1,0 +1,106 @@
+//! Deserialization of `ttl`: when an entry expires, as values and patches say it.
+
+use std::fmt;
+
+use kvstore_types::{Expiry, Ttl, limits::TTL_SECONDS_MAX};
+use serde::{
+    Deserialize, Deserializer,
+    de::{Unexpected, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::json;
+use crate::problem::ValidationErrors;
+
+/// The time to live that leaves the present expiry as it is.
+pub(crate) const KEEP: &str = "keep";
+
+/// The member `ttl`: seconds, `"keep"` for the expiry that is there, or null for none.
+#[derive(Clone, Copy)]
+pub(crate) enum TtlInput {
+    Seconds(u64),
+    Keep,
+    Never,
+}
+
+impl<'de> Deserialize<'de> for TtlInput {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct TtlVisitor;
+        impl Visitor<'_> for TtlVisitor {
+            type Value = TtlInput;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("seconds, \"keep\" or null")
+            }
+            fn visit_u64<E>(self, seconds: u64) -> Result<TtlInput, E> {
+                Ok(TtlInput::Seconds(seconds))
+            }
+            fn visit_unit<E>(self) -> Result<TtlInput, E> {
+                Ok(TtlInput::Never)
+            }
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<TtlInput, E> {
+                if text == KEEP {
+                    Ok(TtlInput::Keep)
+                } else {
+                    Err(E::invalid_value(Unexpected::Str(text), &self))
+                }
+            }
+        }
+        deserializer.deserialize_any(TtlVisitor)
+    }
+}
+
+impl TtlInput {
+    /// Reads the member; where it is something else, a fault says what it must be.
+    pub(crate) fn read(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option<Self> {
+        let expected = format!("a whole number of seconds from 1 to {TTL_SECONDS_MAX}");
+        json::field(raw, || json::pointer(at, "ttl"), &expected, errors)
+    }
+
+    /// The expiry of a value. Without a time to live it has none.
+    pub(crate) fn expiry_for_put(
+        ttl: Option<Self>,
+        at: impl Fn() -> String,
+        errors: &mut ValidationErrors,
+    ) -> Expiry {
+        match ttl {
+            None => Expiry::default(),
+            Some(Self::Keep) => Expiry::Keep,
+            Some(Self::Seconds(seconds)) => expiry_after(seconds, at, errors),
+            Some(Self::Never) => {
+                errors.push(
+                    json::pointer(&at(), "ttl"),
+                    "it must be a whole number of seconds or \"keep\"; without it the value does not expire",
+                );
+                Expiry::default()
+            }
+        }
+    }
+
+    /// The expiry after a patch. Without a time to live it stays.
+    pub(crate) fn expiry_for_patch(
+        ttl: Option<Self>,
+        at: impl Fn() -> String,
+        errors: &mut ValidationErrors,
+    ) -> Expiry {
+        match ttl {
+            None => Expiry::Keep,
+            Some(Self::Never) => Expiry::Set(None),
+            Some(Self::Seconds(seconds)) => expiry_after(seconds, at, errors),
+            Some(Self::Keep) => {
+                errors.push(
+                    json::pointer(&at(), "ttl"),
+                    "it must be a whole number of seconds, or null; without it the expiry stays",
+                );
+                Expiry::Keep
+            }
+        }
+    }
+}
+
+fn expiry_after(seconds: u64, at: impl Fn() -> String, errors: &mut ValidationErrors) -> Expiry {
+    Expiry::Set(
+        Ttl::from_seconds(seconds)
+            .map_err(|error| errors.push(json::pointer(&at(), "ttl"), error.to_string()))
+            .ok(),
+    )
+}

@@ -1,0 +1,180 @@
+//! Uploads of the log: one object at a time, in order, each repeated until it is stored. Where the log has been purged, a gap is marked.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use kvstore_storage::{EngineError, Reservation};
+
+use super::{
+    backoff::Backoff,
+    context::{ArchiverContext, report_progress_file_error},
+    resume::ArchiveCursor,
+};
+use crate::{
+    error::ArchiveError,
+    limits::{LOG_OBJECT_BYTES, LOG_OBJECT_BYTES_MIN},
+    log_object,
+    object::{ArchiveObject, ObjectKind},
+};
+
+/// So much of the time that the archive may be behind is left for the upload itself.
+const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
+
+struct LogUploader<'a> {
+    context: &'a ArchiverContext,
+    store: &'a Arc<str>,
+    cursor: ArchiveCursor,
+    /// Whether the last note could not be written.
+    save_failed: bool,
+    /// The memory for one upload. It is kept while there is a backlog, because under overload requests would take it in between
+    /// and force small uploads just when the log grows fastest.
+    memory: Option<Reservation>,
+}
+
+/// Uploads the log. Returns once the server stops and a restore has all.
+pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, cursor: ArchiveCursor) {
+    let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
+    let mut uploader = LogUploader { context, store, cursor, save_failed: false, memory: None };
+    let (started, mut last_upload, mut backoff) =
+        (Instant::now(), None::<Instant>, Backoff::default());
+    loop {
+        // In this order: what is seen to be archived was written before.
+        let (is_finishing, checked_at, written_bytes) =
+            (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
+        let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);
+        let is_due = {
+            let mut status = context.status.lock();
+            if end <= archived {
+                (status.caught_up, status.archived_bytes) = (Some(checked_at), written_bytes);
+                if is_finishing && status.base.is_some() {
+                    return;
+                }
+            }
+            // Log without a snapshot restores nothing, and would keep a place from being empty: a small store's snapshot goes first.
+            let last = last_upload.or(status.base.is_none().then_some(started));
+            let has_full_object =
+                written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
+            is_finishing
+                || has_full_object
+                || status.awaited > archived
+                || backoff.failures() > 0
+                || last.is_none_or(|last| last.elapsed() >= period)
+        };
+        if end > archived && is_due && backoff.has_elapsed(context) {
+            match uploader.upload_until(end).await {
+                Ok(()) => {
+                    let mut status = context.status.lock();
+                    (status.caught_up, status.archived_bytes) =
+                        (Some(checked_at), status.archived_bytes.max(written_bytes));
+                    (last_upload, backoff) = (Some(checked_at), Backoff::default());
+                    continue;
+                }
+                Err(error) => {
+                    if uploader.cursor.0.number > archived {
+                        backoff = Backoff::default();
+                    }
+                    if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
+                        tracing::error!(%error, next_try_in_seconds, "the log can't be archived; it is held meanwhile");
+                    }
+                    context.status.lock().log_problem = Some(error.to_string());
+                }
+            }
+        }
+        uploader.memory = None;
+        context.tick().await;
+    }
+}
+
+impl LogUploader<'_> {
+    async fn upload_until(&mut self, end: u64) -> Result<(), ArchiveError> {
+        while self.cursor.0.number < end {
+            self.upload_next().await?;
+            // Health, snapshots and the stop have their turn, also where the storage never makes this wait.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn upload_next(&mut self) -> Result<(), ArchiveError> {
+        let ArchiverContext { archive, source, options, .. } = self.context;
+        // Records and their compressed form are in memory together.
+        let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / 8);
+        self.memory = self.memory.take().or_else(|| options.budget.reserve(2 * bytes_max));
+        let records = match source.read_after(
+            self.cursor.0,
+            if self.memory.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN },
+        ) {
+            Ok(records) => records,
+            Err(error @ (EngineError::Purged | EngineError::Corrupt(_))) => {
+                return self.mark_gap(&error).await;
+            }
+            Err(error) => return Err(ArchiveError::local(error)),
+        };
+        let bytes: u64 =
+            records.iter().map(|record| (record.headers.len() + record.values.len()) as u64).sum();
+        let Some((object, mut contents)) = log_object::encode(self.store, self.cursor, records)?
+        else {
+            return Ok(());
+        };
+        contents.shrink_to_fit();
+        if let Some(memory) = self.memory.as_mut().filter(|_| bytes < bytes_max) {
+            // There is no backlog, so only the compressed object needs memory until it has been sent.
+            let _ = memory.resize(memory.bytes().min(contents.len() as u64));
+        }
+        archive.put(object.to_string(), contents.into()).await?;
+        self.memory.take_if(|_| bytes < bytes_max);
+        self.advance(&object);
+        let mut status = self.context.status.lock();
+        status.archived_bytes = (status.archived_bytes + bytes).min(source.written_bytes());
+        status.log_bytes += bytes;
+        Ok(())
+    }
+
+    /// Goes on at the end of the log, once the archive says so.
+    async fn mark_gap(&mut self, cause: &EngineError) -> Result<(), ArchiveError> {
+        let (source, (before, position)) = (&self.context.source, self.cursor);
+        let (written_bytes, (end, end_position)) = (source.written_bytes(), source.last_applied());
+        source.retain_after(end.number);
+        let is_new = {
+            let mut status = self.context.status.lock();
+            status.set_base(None);
+            !std::mem::replace(&mut status.has_open_gap, true)
+        };
+        if is_new {
+            let corruption = matches!(cause, EngineError::Corrupt(_)).then(|| cause.to_string());
+            tracing::error!(
+                after_revision = position.revision.0,
+                corruption,
+                "the archive has a gap: the log does not reach back to its end. A snapshot follows; moments in between can't be restored"
+            );
+        }
+        let marker = ArchiveObject::new(self.store, ObjectKind::Gap { before }, end, end_position);
+        self.context.archive.put(marker.to_string(), Bytes::new()).await?;
+        {
+            let mut status = self.context.status.lock();
+            (status.has_open_gap, status.gaps, status.archived_bytes) =
+                (false, status.gaps + 1, written_bytes);
+        }
+        self.advance(&marker);
+        Ok(())
+    }
+
+    fn advance(&mut self, stored: &ArchiveObject) {
+        let ArchiverContext { archive, source, status, .. } = self.context;
+        self.cursor = (stored.last, stored.position);
+        let saved = source.save_progress(archive.location(), Some(stored.last));
+        if let Some(error) = saved.as_ref().err().filter(|_| !self.save_failed) {
+            report_progress_file_error(error);
+        }
+        self.save_failed = saved.is_err();
+        source.retain_after(stored.last.number);
+        let mut status = status.lock();
+        status.archived = Some(stored.last);
+        if status.log_problem.take().is_some() {
+            tracing::info!("the log is archived again");
+        }
+    }
+}

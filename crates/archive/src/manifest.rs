@@ -1,0 +1,153 @@
+//! The list of a snapshot: JSON that names each file of the tables with its length and its BLAKE3, and the checksum (`seal.rs`).
+
+use std::time::Duration;
+
+use kvstore_storage::RecordId;
+use kvstore_types::backup::is_plain;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::ArchiveError,
+    object::ArchiveObject,
+    seal::{seal, unseal},
+};
+
+/// It rises with the form of the list, and with that of the tables.
+const FORMAT: u32 = 1;
+/// The folder of files in a place.
+pub(crate) const FILES: &str = "files";
+/// The end of the name of a claim in that folder (see `claim.rs`).
+pub(crate) const CLAIM_SUFFIX: &str = ".claim";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SnapshotManifest {
+    format: u32,
+    /// The version that wrote it.
+    kvstore: String,
+    /// The stores that this one was made from.
+    pub(crate) origins: Vec<String>,
+    /// The ends of the histories that point-in-time restores deliberately left behind, each as a record number and a run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    abandoned: Vec<(u64, u64)>,
+    /// The retention period of the server, which a restored server adopts unless it is given another one.
+    #[serde(default)]
+    keep_seconds: Option<u64>,
+    pub(crate) files: Vec<ManifestFile>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ManifestFile {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) blake3: String,
+}
+
+impl ManifestFile {
+    /// Its path in the place.
+    pub(crate) fn path(&self) -> String {
+        format!("{FILES}/{}", self.blake3)
+    }
+
+    /// Its path and its name, for messages.
+    pub(crate) fn label(&self) -> String {
+        format!("{} ({})", self.path(), self.name)
+    }
+}
+
+/// Whether a name is the hex digits of a BLAKE3.
+pub(crate) fn is_hash(name: &str) -> bool {
+    blake3::Hash::from_hex(name).is_ok()
+}
+
+impl SnapshotManifest {
+    pub(crate) fn new(
+        origins: Vec<String>,
+        abandoned: &[RecordId],
+        keep: Duration,
+        files: Vec<ManifestFile>,
+    ) -> Self {
+        let abandoned = abandoned.iter().map(|end| (end.number, end.incarnation)).collect();
+        Self {
+            format: FORMAT,
+            kvstore: env!("CARGO_PKG_VERSION").into(),
+            origins,
+            abandoned,
+            keep_seconds: Some(keep.as_secs()),
+            files,
+        }
+    }
+
+    pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
+        self.abandoned.iter().map(|&(number, run)| RecordId { number, incarnation: run })
+    }
+
+    pub(crate) fn keep(&self) -> Option<Duration> {
+        self.keep_seconds.map(Duration::from_secs)
+    }
+
+    /// The total size of the snapshot's files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    pub(crate) fn encode(&self, object: &ArchiveObject) -> Vec<u8> {
+        // Texts and numbers always have a JSON form.
+        seal(object, serde_json::to_vec_pretty(self).unwrap_or_default())
+    }
+
+    pub(crate) fn decode(object: &ArchiveObject, sealed: &[u8]) -> Result<Self, ArchiveError> {
+        #[derive(Deserialize)]
+        struct FormatProbe {
+            format: u32,
+        }
+        let json = unseal(object, sealed)?;
+        let corrupt = |error| ArchiveError::corrupt(object, &error);
+        if serde_json::from_slice::<FormatProbe>(json).map_err(corrupt)?.format > FORMAT {
+            return Err(ArchiveError::Newer(object.to_string()));
+        }
+        let manifest: Self = serde_json::from_slice(json).map_err(corrupt)?;
+        match manifest.files.iter().find(|file| !is_plain(&file.name) || !is_hash(&file.blake3)) {
+            Some(file) => Err(ArchiveError::corrupt(
+                object,
+                &format!("{:?} is not the name of a file", file.label()),
+            )),
+            None => Ok(manifest),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::ObjectKind;
+
+    #[test]
+    fn newer_format_and_path_traversal_are_rejected() {
+        let object = ArchiveObject::new(
+            &"s".into(),
+            ObjectKind::Snapshot { taken: Default::default() },
+            Default::default(),
+            Default::default(),
+        );
+        let manifest = |name: &str| {
+            SnapshotManifest::new(
+                Vec::new(),
+                &[],
+                Duration::ZERO,
+                vec![ManifestFile { name: name.into(), bytes: 1, blake3: "0".repeat(64) }],
+            )
+        };
+        assert_eq!(
+            SnapshotManifest::decode(&object, &manifest("1.sst").encode(&object)).unwrap(),
+            manifest("1.sst")
+        );
+        assert!(matches!(
+            SnapshotManifest::decode(&object, &manifest("../1.sst").encode(&object)),
+            Err(ArchiveError::Corrupt { .. })
+        ));
+        assert!(matches!(
+            SnapshotManifest::decode(&object, &seal(&object, br#"{"format": 2}"#.into())),
+            Err(ArchiveError::Newer(_))
+        ));
+    }
+}

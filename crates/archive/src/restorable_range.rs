@@ -1,0 +1,46 @@
+//! `RestorableRange`: from when to when every moment of a history can be restored, as people are
+//! shown it.
+
+use std::fmt;
+
+use kvstore_storage::Position;
+use kvstore_types::Timestamp;
+
+use crate::history::{History, HistoryId};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestorableRange {
+    pub history: HistoryId,
+    pub from: Position,
+    pub to: Position,
+}
+
+impl fmt::Display for RestorableRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { history, from, to } = self;
+        let (begin, end) = (format_time(from.stamp), format_time(to.stamp));
+        write!(
+            f,
+            "history {history} from {begin} (revision {}) to {end} (revision {})",
+            from.revision, to.revision
+        )
+    }
+}
+
+/// The spans of a history by the names of its objects, oldest first.
+pub(crate) fn restorable_ranges(history: &History<'_>) -> Vec<RestorableRange> {
+    let restorable_ranges = history.ranges.iter().filter_map(|range| {
+        let from = history.bases_of(range.last).next()?;
+        let contained = range.objects.iter().filter(|object| history.contains(object.last));
+        let to = contained.max_by_key(|object| object.last.number)?;
+        Some(RestorableRange { history: history.id(), from: from.position, to: to.position })
+    });
+    restorable_ranges.collect()
+}
+
+/// A time as `updated_at` shows it.
+#[must_use]
+pub fn format_time(time: Timestamp) -> String {
+    jiff::Timestamp::from_microsecond(time.as_micros())
+        .map_or_else(|_| format!("{} µs", time.as_micros()), |time| format!("{time:.6}"))
+}

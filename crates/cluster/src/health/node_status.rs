@@ -1,0 +1,173 @@
+//! `NodeStatus`: a node's answer to a poll, with its identity, progress and health. It grows at its
+//! end (`messages.rs`).
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvstore_storage::{Position, StoreState};
+use kvstore_types::{
+    DecodeError, Timestamp,
+    encoding::{Reader as _, Writer as _},
+};
+
+use crate::{
+    raft::{
+        codec::{put_log_id, put_position, take_log_id, take_position, text},
+        raft_types::LogId,
+    },
+    transport::messages::VERSION,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NodeStatus {
+    pub(crate) id: u64,
+    /// It is, or was, a part of a cluster.
+    pub(crate) is_member: bool,
+    /// How many entries it has applied.
+    pub(crate) applied: u64,
+    /// The nodes that it was given.
+    pub(crate) nodes: Vec<String>,
+    /// Its cluster clock, if it leads.
+    pub(crate) time: Option<Timestamp>,
+    /// The number of its cluster; 0 where it is in none.
+    pub(crate) cluster: u32,
+    /// The members of that cluster, as far as it knows.
+    pub(crate) members: Vec<u64>,
+    pub(crate) state: StoreState,
+    pub(crate) problem: Option<String>,
+    pub(crate) eligibility: Eligibility,
+    pub(crate) term: u64,
+    /// The clock of its machine.
+    pub(crate) wall: Timestamp,
+    /// Its position after the applied entries. Nodes of message version 2 compare it with their own.
+    pub(crate) position: Position,
+    /// The last committed entry that it has on disk, if it can tell.
+    pub(crate) durable: Option<LogId>,
+    pub(crate) peers: Vec<PeerReport>,
+    /// How long a sync of its log takes. Nodes of message version 2 do not send it.
+    pub(crate) sync_delay: Duration,
+}
+
+/// What a node knows of another member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PeerReport {
+    pub(crate) id: u64,
+    pub(crate) url: String,
+    pub(crate) is_reachable: bool,
+    /// Why it can't be dialled at that URL.
+    pub(crate) dial_error: Option<String>,
+    /// The last committed entry that it is known to have had on disk.
+    pub(crate) durable: Option<LogId>,
+}
+
+/// How suitable a node is as the leader, best first. The numbers are sent to other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Eligibility {
+    Eligible = 0,
+    /// It can append to its log, but clients cannot reach it or it accepts only deletes.
+    Impaired = 30,
+    /// Its disk is full, stalled or corrupt, or it is stopping.
+    CannotWrite = 60,
+    /// It was removed or has diverged.
+    Excluded = 70,
+}
+
+fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
+    out.put_bytes(text.unwrap_or_default().as_bytes());
+}
+
+fn take_text(body: &mut &[u8]) -> Result<Option<String>, DecodeError> {
+    Ok(Some(text(body.take_bytes()?)?.to_owned()).filter(|text| !text.is_empty()))
+}
+
+impl NodeStatus {
+    pub(crate) fn peer(&self, id: u64) -> Option<&PeerReport> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        out.put_varint(self.id);
+        out.push(u8::from(self.is_member));
+        out.put_varint(self.applied);
+        out.put_varint(self.nodes.len() as u64);
+        self.nodes.iter().for_each(|url| out.put_bytes(url.as_bytes()));
+        out.put_varint(self.time.map_or(0, |time| time.as_micros().cast_unsigned()));
+        out.put_varint(self.cluster.into());
+        out.put_varint(self.members.len() as u64);
+        self.members.iter().for_each(|id| out.put_varint(*id));
+        out.put_varint(VERSION);
+        put_text(&mut out, Some(self.state.as_str()));
+        put_text(&mut out, self.problem.as_deref());
+        out.push(self.eligibility as u8);
+        out.put_varint(self.term);
+        out.put_time(self.wall);
+        put_position(&mut out, self.position);
+        put_log_id(&mut out, self.durable.as_ref());
+        out.put_varint(self.peers.len() as u64);
+        for peer in &self.peers {
+            out.put_varint(peer.id);
+            put_text(&mut out, Some(&peer.url));
+            out.push(u8::from(peer.is_reachable));
+            put_text(&mut out, peer.dial_error.as_deref());
+            put_log_id(&mut out, peer.durable.as_ref());
+        }
+        out.put_varint(u64::try_from(self.sync_delay.as_millis()).unwrap_or(u64::MAX));
+        out.into()
+    }
+
+    pub(crate) fn decode(mut body: &[u8]) -> Result<Self, DecodeError> {
+        let body = &mut body;
+        let peer = |body: &mut &[u8]| {
+            let (id, url, is_reachable) =
+                (body.take_varint()?, take_text(body)?.unwrap_or_default(), body.take_u8()? != 0);
+            Ok(PeerReport {
+                id,
+                url,
+                is_reachable,
+                dial_error: take_text(body)?,
+                durable: take_log_id(body)?,
+            })
+        };
+        Ok(Self {
+            id: body.take_varint()?,
+            is_member: body.take_u8()? != 0,
+            applied: body.take_varint()?,
+            nodes: (0..body.take_varint()?)
+                .map(|_| Ok(take_text(body)?.unwrap_or_default()))
+                .collect::<Result<_, DecodeError>>()?,
+            time: Some(body.take_varint()?.cast_signed())
+                .filter(|time| *time > 0)
+                .map(Timestamp::from_micros),
+            cluster: u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?,
+            members: (0..body.take_varint()?)
+                .map(|_| body.take_varint())
+                .collect::<Result<_, _>>()?,
+            // The message version precedes the state. Nothing depends on it yet.
+            state: body
+                .take_varint()
+                .and_then(|_| take_text(body))?
+                .and_then(|name| StoreState::from_name(&name))
+                .unwrap_or(StoreState::Unreachable),
+            problem: take_text(body)?,
+            eligibility: match body.take_u8()? {
+                // Message version 2 reports a slow disk as 20.
+                0 | 20 => Eligibility::Eligible,
+                1..=30 => Eligibility::Impaired,
+                31..=60 => Eligibility::CannotWrite,
+                _ => Eligibility::Excluded,
+            },
+            term: body.take_varint()?,
+            wall: body.take_time()?,
+            position: take_position(body)?,
+            durable: take_log_id(body)?,
+            peers: (0..body.take_varint()?)
+                .map(|_| peer(body))
+                .collect::<Result<_, DecodeError>>()?,
+            sync_delay: Duration::from_millis(body.take_varint().unwrap_or(0)),
+        })
+    }
+}

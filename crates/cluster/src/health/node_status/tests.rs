@@ -1,0 +1,54 @@
+//! The encoding of introductions across message versions.
+
+use super::*;
+use crate::raft::raft_types::log_id;
+
+fn node_status() -> NodeStatus {
+    let peer = PeerReport {
+        id: 8,
+        url: "n2".into(),
+        is_reachable: true,
+        dial_error: Some("refused".into()),
+        durable: Some(log_id(2, 3)),
+    };
+    NodeStatus {
+        id: 7,
+        is_member: true,
+        applied: 9,
+        nodes: vec!["n1".into()],
+        time: Some(Timestamp::from_micros(5)),
+        cluster: 5,
+        members: vec![7, 8],
+        state: StoreState::DiskFull,
+        problem: Some("full".into()),
+        eligibility: Eligibility::Impaired,
+        term: 2,
+        wall: Timestamp::from_micros(1),
+        position: Position::default(),
+        durable: None,
+        peers: vec![peer],
+        sync_delay: Duration::from_millis(3),
+    }
+}
+
+#[test]
+fn fields_of_a_later_version_are_ignored() {
+    assert_eq!(
+        NodeStatus::decode(&[&node_status().encode()[..], b"of a later version"].concat()),
+        Ok(node_status())
+    );
+}
+
+#[test]
+fn version_2_is_read_without_a_sync_delay() {
+    let encoded = node_status().encode();
+    assert_eq!(
+        NodeStatus::decode(&encoded[..encoded.len() - 1]),
+        Ok(NodeStatus { sync_delay: Duration::ZERO, ..node_status() })
+    );
+}
+
+#[test]
+fn version_1_is_rejected() {
+    assert!(NodeStatus::decode(b"\x07\x01\x09\x01\x02n1\x00\x05\x02\x07\x08").is_err());
+}

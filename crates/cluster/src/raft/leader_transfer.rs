@@ -1,0 +1,114 @@
+//! Leadership transfer: at shutdown, on an operator's request, and away from a leader that cannot write or cannot be reached. A slow disk
+//! causes no transfer, because an election on slow disks is worse than slow writes. Raft's safety does not depend on any of this.
+
+use std::sync::Arc;
+
+use kvstore_embedded::replication::Replica;
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::sleep;
+
+use super::timing::POLL_INTERVAL;
+use crate::{
+    health::node_status::{Eligibility, NodeStatus},
+    member::Member,
+};
+
+/// A successor may lack so many entries. The leader takes no writes until it has them.
+const LAG_MAX: u64 = 16;
+
+impl<E: Replica> Member<E> {
+    /// Transfers leadership whenever two consecutive checks find a node that is healthier than this one and whose disk is fast enough.
+    pub(crate) async fn transfer_when_impaired(self: Arc<Self>) {
+        let mut was_needed = false;
+        loop {
+            sleep(POLL_INTERVAL * 2).await;
+            let (own, contacts) = (self.eligibility(), self.contacts.last_round());
+            let healthier =
+                contacts.iter().map(|contact| &contact.node).filter(|node| node.eligibility < own);
+            let next = self.best_successor(
+                healthier.filter(|node| self.timing.supports_sync(node.sync_delay)),
+            );
+            let next = next.filter(|(_, lag)| *lag <= LAG_MAX && self.is_leader());
+            if let (true, Some((id, _))) =
+                (std::mem::replace(&mut was_needed, next.is_some()), next)
+            {
+                let (to, (_, problem)) = (format!("{id:016x}"), self.health());
+                tracing::warn!(to, problem, "transferring leadership to a healthier node");
+                self.transfer(id).await;
+                was_needed = false;
+            }
+        }
+    }
+
+    /// Hands the lead to the best other node, if this one has it.
+    pub(crate) async fn transfer_leadership(&self) {
+        if self.raft.is_leader()
+            && let Some((id, _)) =
+                self.best_successor(self.poll_all().await.iter().map(|contact| &contact.node))
+            && self.transfer(id).await.is_none()
+        {
+            tracing::info!("no other node has taken over the lead yet: the cluster elects one");
+        }
+    }
+
+    /// Hands the lead to the node that an operator has chosen. The error says why not.
+    pub(crate) async fn transfer_leadership_to(&self, id: u64) -> Result<(), String> {
+        if id == self.id {
+            return Ok(());
+        }
+        if !self.voters().contains(&id) {
+            return Err(format!("there is no node {id:016x} with a voice in this cluster"));
+        }
+        let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
+        let node = &contact.ok_or_else(|| format!("node {id:016x} does not answer"))?.node;
+        match self.best_successor(
+            [node].into_iter().filter(|node| node.eligibility <= self.eligibility()),
+        ) {
+            None => Err(format!(
+                "node {id:016x} is not fit to lead: {}",
+                node.problem.as_deref().unwrap_or("it is starting or stopping")
+            )),
+            Some((_, lag)) if lag > LAG_MAX => Err(format!(
+                "node {id:016x} is {lag} entries behind; try again once it has caught up"
+            )),
+            Some(_) if self.transfer(id).await == Some(id) => Ok(()),
+            Some(_) => Err(format!(
+                "node {id:016x} did not take the lead in time; see `kvstore cluster status`"
+            )),
+        }
+    }
+
+    /// The id of the best voter among these nodes, and the number of entries that it lacks. `None` also if this node does not lead.
+    fn best_successor<'a>(
+        &self,
+        nodes: impl Iterator<Item = &'a NodeStatus>,
+    ) -> Option<(u64, u64)> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let (matched, end) = (metrics.replication?, metrics.last_log_index?);
+        let voters = metrics.membership_config.membership().get_joint_config().last()?;
+        let eligible = nodes.filter(|node| {
+            voters.contains(&node.id) && node.eligibility < Eligibility::CannotWrite
+        });
+        let lags = eligible.filter_map(|node| {
+            Some((node, end.saturating_sub(matched.get(&node.id)?.as_ref()?.index)))
+        });
+        let best = lags.min_by_key(|(node, lag)| {
+            (*lag > LAG_MAX, node.eligibility, !self.timing.supports_sync(node.sync_delay), *lag)
+        });
+        best.map(|(node, lag)| (node.id, lag))
+    }
+
+    /// Gives the next leader, if there is one in time. The library has no deadline, but ends the heartbeats: so a failed transfer ends in an
+    /// election.
+    async fn transfer(&self, to: u64) -> Option<u64> {
+        self.raft.trigger().transfer_leader(to).await.ok()?;
+        let wait = self.raft.wait(Some(self.timing.request() / 2));
+        wait.metrics(
+            |metrics| metrics.current_leader.is_some_and(|leader| leader != self.id),
+            "another leader",
+        )
+        .await
+        .ok()?
+        .current_leader
+    }
+}

@@ -1,0 +1,341 @@
+//! A follower's real Raft, log and state, with the test as its leader: backpressure, and the guards against faults of the library.
+
+use std::{future::Future, path::Path, pin::pin, sync::Arc};
+
+use kvstore_embedded::{
+    ChangeFeed, EmbeddedConfig, Engine as _, ReadTier,
+    replication::{CommitRecord, KeyChange, MatchingRecords, NewState, Replica as _, RocksEngine},
+};
+use kvstore_storage::{Budget, MemoryPlan, Position};
+use kvstore_types::{FeedCursor, FeedQuery, Key, Projection, Revision};
+use openraft::{
+    BasicNode, EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _, entry::RaftEntry as _,
+    network::RPCOption,
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    membership::log_ends::LogEnds,
+    raft::{
+        quorum_log::QuorumLog,
+        raft_types::{Entry, LogId, Proposal, SnapshotMeta, entry_id, log_id},
+        state_machine::StateMachine,
+    },
+    snapshot::{SnapshotData, Snapshots},
+    transport::{handshake::Secrets, network::Network, peers::Peers},
+};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// What must not happen is given so long. A loaded machine can hide a fault by that, and fail no sound run.
+const OBSERVATION_PERIOD: Duration = Duration::from_millis(300);
+
+struct Follower {
+    receiver: ReplicationReceiver,
+    engine: Arc<RocksEngine>,
+    feed: Arc<ChangeFeed>,
+    network: Network,
+    state: StateMachine,
+}
+
+impl Follower {
+    async fn start(dir: &Path) -> Self {
+        let (mut opened, config) = (
+            None,
+            EmbeddedConfig {
+                memory: MemoryPlan::from_mb(64),
+                archive_retention_bytes: Some(0),
+                ..EmbeddedConfig::new(dir)
+            },
+        );
+        let engine = RocksEngine::open_cluster_node(&config, &mut |context| {
+            let log = RaftLog::open(
+                &context.root.join("raft"),
+                context.identity,
+                None,
+                MemoryPlan::from_mb(256),
+            )
+            .expect("a log");
+            let end = FeedCursor {
+                record: context.applied.number,
+                run: context.applied.incarnation,
+                ..FeedCursor::default()
+            };
+            let feed = Arc::new(ChangeFeed::new(Arc::new(log.clone()), end, Budget::default()));
+            opened = Some((log.clone(), Arc::clone(&feed)));
+            Ok(Arc::new(QuorumLog::new(feed, log, Arc::default())))
+        });
+        let (engine, (log, feed)) =
+            (Arc::new(engine.expect("an engine")), opened.expect("it was opened"));
+        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&feed), Arc::default())
+            .expect("a state");
+        // A call that is sent never ends.
+        let peers = Arc::new(Peers::new(
+            1,
+            Secrets::new("unused", None),
+            Arc::new(|_| Box::pin(std::future::pending())),
+            DEADLINE,
+        ));
+        let network = Network {
+            peers,
+            snapshots: Snapshots::new(Arc::clone(&engine) as _),
+            log: log.clone(),
+            log_ends: Arc::new(LogEnds::open(dir)),
+        };
+        let raft = Raft::new(1, Arc::default(), network.clone(), log.clone(), state.clone())
+            .await
+            .expect("Raft");
+        Self {
+            receiver: ReplicationReceiver::new(raft, log, state.applied()),
+            engine,
+            feed,
+            network,
+            state,
+        }
+    }
+
+    /// Gives it entries that are committed, and waits until they are applied.
+    async fn commit(&self, term: u64, entries: Vec<Entry>) {
+        let last = entries.last().map(|entry| entry.log_id);
+        self.receiver
+            .append(request(term, entry_id(self.engine.applied()), entries, last))
+            .await
+            .expect("taken");
+        let mut applied = self.receiver.applied.clone();
+        with_timeout(applied.wait_for(|applied| Some(*applied) > last.map(|last| last.index)))
+            .await
+            .expect("applied");
+    }
+
+    fn snapshot(&self, last: LogId) -> Snapshot {
+        let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
+        Snapshot { meta, snapshot: SnapshotData::Live(self.network.snapshots.clone()) }
+    }
+
+    /// The keys of all changes, as a listener reads them from the log.
+    fn changed_keys(&self) -> Vec<String> {
+        let mut query = FeedQuery {
+            after: FeedCursor::default(),
+            prefix: "".into(),
+            limit: 100,
+            projection: Projection::Full,
+        };
+        let mut keys = Vec::new();
+        while query.after != self.feed.end() {
+            let page = self
+                .feed
+                .read(&query, &MatchingRecords::default(), ReadTier::Disk)
+                .expect("readable")
+                .value;
+            keys.extend(page.events.iter().map(|event| event.key().to_string()));
+            query.after = page.next;
+        }
+        keys
+    }
+}
+
+fn leader(term: u64) -> Vote {
+    Vote::new_committed(term, 2)
+}
+
+fn request(
+    term: u64,
+    prev_log_id: Option<LogId>,
+    entries: Vec<Entry>,
+    leader_commit: Option<LogId>,
+) -> AppendEntriesRequest<Types> {
+    AppendEntriesRequest { vote: leader(term), prev_log_id, entries, leader_commit }
+}
+
+fn blank(term: u64, index: u64) -> Entry {
+    Entry::new(log_id(term, index), EntryPayload::Blank)
+}
+
+/// An entry that deletes a key, decided at a revision.
+fn delete(term: u64, index: u64, key: &str, revision: u64) -> Entry {
+    let at = |revision| Position { revision: Revision(revision), ..Position::default() };
+    let change = KeyChange {
+        key: Key::new(key).expect("a key"),
+        before: None,
+        after: NewState::Deleted(Revision(revision + 1)),
+    };
+    let record =
+        CommitRecord { position: at(revision + 1), keys: vec![change], ..CommitRecord::default() };
+    Entry::new(log_id(term, index), EntryPayload::Normal(Proposal::new(at(revision), record)))
+}
+
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    timeout(DEADLINE, work).await.expect("in time")
+}
+
+/// Raft stood still, and neither voted nor answered until the disk had room.
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_state_machine_does_not_stall_raft() {
+    let dir = TempDir::new().expect("a directory");
+    let node = Follower::start(dir.path()).await;
+    let (unblock, blocked) = tokio::sync::oneshot::channel::<()>();
+    node.receiver
+        .raft
+        .external_state_machine_request(|_| Box::pin(async { drop(blocked.await) }))
+        .await
+        .expect("queued");
+    let next = |index: u64| {
+        request(
+            1,
+            index.checked_sub(1).map(|before| log_id(1, before)),
+            vec![blank(1, index)],
+            Some(log_id(1, index)),
+        )
+    };
+    let mut accepted = 0;
+    let rejection = loop {
+        match with_timeout(node.receiver.append(next(accepted))).await {
+            Ok(_) => accepted += 1,
+            Err(rejection) => break rejection,
+        }
+    };
+    assert!(rejection.contains("not applied yet"), "after {accepted} entries: {rejection}");
+    with_timeout(node.receiver.raft.vote(openraft::raft::VoteRequest::new(Vote::new(1, 3), None)))
+        .await
+        .expect("an answer");
+    drop(unblock);
+    with_timeout(async { while node.receiver.append(next(accepted)).await.is_err() {} }).await;
+}
+
+/// The leader kept its log for the answer, until its own disk was full.
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_with_full_disk_rejects_appends() {
+    let dir = TempDir::new().expect("a directory");
+    let node = Follower::start(dir.path()).await;
+    node.commit(1, vec![blank(1, 0)]).await;
+    *node.receiver.log.disk_fault().await = Some(std::io::ErrorKind::StorageFull);
+    let append = || node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1)], None));
+    assert!(with_timeout(append()).await.is_err_and(|rejection| rejection.contains("no room")));
+    *node.receiver.log.disk_fault().await = None;
+    with_timeout(async { while append().await.is_err() {} }).await;
+}
+
+/// The leader counted the node for entries that a power cut would have taken.
+#[tokio::test(flavor = "multi_thread")]
+async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
+    let dir = TempDir::new().expect("a directory");
+    let node = Follower::start(dir.path()).await;
+    node.commit(1, vec![blank(1, 0)]).await;
+    let stalled = node.receiver.log.disk_fault().await;
+    let mut applied = node.receiver.applied.clone();
+    // Its link ends before the answer.
+    tokio::select! {
+        reply = node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1)], Some(log_id(1, 1)))) => panic!("{reply:?}"),
+        _ = applied.wait_for(|applied| *applied == 2) => {}
+    }
+    let mut install = pin!(node.receiver.install(leader(1), node.snapshot(log_id(1, 1))));
+    assert!(timeout(OBSERVATION_PERIOD, &mut install).await.is_err(), "entry 1 is in memory alone");
+    drop(stalled);
+    assert_eq!(with_timeout(install).await, Ok(leader(1)));
+}
+
+/// Raft applies what its log has where a copy is queued behind a write of the log. So it gets no copy while one is under way.
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_entries_are_not_applied_before_a_snapshot() {
+    let dirs = [0; 2].map(|_| TempDir::new().expect("a directory"));
+    let (node, other) =
+        (Follower::start(dirs[0].path()).await, Follower::start(dirs[1].path()).await);
+    other.commit(1, (0..10).map(|index| blank(1, index)).collect()).await;
+    node.commit(1, vec![blank(1, 0)]).await;
+    let stalled = node.receiver.log.disk_fault().await;
+    let pending =
+        node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1), blank(1, 2)], None));
+    assert!(timeout(OBSERVATION_PERIOD, pending).await.is_err(), "the entries wait for the disk");
+    let mut install = pin!(node.receiver.install(leader(1), other.snapshot(log_id(1, 9))));
+    assert!(timeout(OBSERVATION_PERIOD, &mut install).await.is_err(), "the copy waits for them");
+    let accepted = node
+        .receiver
+        .raft
+        .with_raft_state(|state| state.snapshot_meta.last_log_id)
+        .await
+        .expect("Raft runs");
+    assert_eq!(
+        (accepted, node.engine.applied().number),
+        (None, 1),
+        "Raft has no copy yet, and has not applied the entries"
+    );
+    drop(stalled);
+    assert_eq!(with_timeout(install).await, Ok(leader(1)));
+    node.commit(1, vec![blank(1, 10)]).await;
+}
+
+/// A follower would have applied an entry that the later term has overwritten.
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_term_with_later_commit_index_commits_nothing() {
+    let dir = TempDir::new().expect("a directory");
+    let mut node = Follower::start(dir.path()).await;
+    node.commit(1, vec![blank(1, 0)]).await;
+    let stale =
+        || request(1, Some(log_id(1, 0)), vec![delete(1, 1, "overwritten", 0)], Some(log_id(3, 2)));
+    node.receiver.append(stale()).await.expect("taken");
+    node.commit(3, vec![delete(3, 1, "committed", 0)]).await;
+    assert_eq!(node.changed_keys(), ["committed"]);
+    let mut connection = node.network.new_client(3, &BasicNode::new("http://n3")).await;
+    let sent = connection.append_entries(stale(), RPCOption::new(DEADLINE)).await;
+    assert!(
+        sent.as_ref().is_err_and(|error| error.to_string().contains("term is over")),
+        "a node in term 3 sent it: {sent:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applying_stops_at_entry_evaluated_on_different_state() {
+    let dir = TempDir::new().expect("a directory");
+    let node = Follower::start(dir.path()).await;
+    let entries = [
+        delete(1, 0, "first", 0),
+        delete(1, 1, "decided on another state", 0),
+        blank(1, 2),
+        delete(1, 3, "last", 1),
+    ];
+    node.commit(1, entries[..1].to_vec()).await;
+    node.receiver
+        .append(request(1, Some(log_id(1, 0)), entries[1..].to_vec(), Some(log_id(1, 3))))
+        .await
+        .expect("taken");
+    node.receiver
+        .raft
+        .wait(Some(DEADLINE))
+        .applied_index(Some(3), "all entries reached the state machine")
+        .await
+        .expect("in time");
+    assert_eq!((node.state.diverged_at(), node.engine.applied().number), (Some(1), 1));
+    assert_eq!(node.changed_keys(), ["first"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_cannot_read_an_entry_that_an_earlier_version_skipped() {
+    let dir = TempDir::new().expect("a directory");
+    let node = Follower::start(dir.path()).await;
+    node.commit(1, vec![delete(1, 0, "first", 0)]).await;
+    let cursor = node.feed.end();
+    // The stored list begins with the index from which it is complete.
+    let record = CommitRecord {
+        meta: vec![("passed-over".into(), vec![0, 1])],
+        ..node.engine.noop_record()
+    };
+    node.commit(
+        1,
+        vec![Entry::new(
+            log_id(1, 1),
+            EntryPayload::Normal(Proposal::new(node.engine.position(), record)),
+        )],
+    )
+    .await;
+    StateMachine::new(Arc::clone(&node.engine) as _, Arc::clone(&node.feed), Arc::default())
+        .expect("a restart");
+    let read = |after| {
+        node.feed.read(
+            &FeedQuery { after, prefix: "".into(), limit: 1, projection: Projection::Full },
+            &MatchingRecords::default(),
+            ReadTier::Disk,
+        )
+    };
+    assert!(matches!(read(cursor), Err(kvstore_storage::EngineError::Purged)));
+    assert!(read(node.feed.end()).is_ok());
+}

@@ -1,0 +1,50 @@
+//! `SnapshotDir`: a folder with a checkpoint, made here or received. It is removed with its value,
+//! however a transfer ends.
+
+use std::{fs, io, path::PathBuf, sync::Arc};
+
+use kvstore_embedded::replication::{Replica, SnapshotOrigin, mutant};
+use kvstore_types::DecodeError;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) struct SnapshotDir {
+    pub(crate) path: PathBuf,
+}
+
+impl SnapshotDir {
+    /// The name by which the messages of one transfer belong together.
+    pub(super) fn session(&self) -> &str {
+        self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+    }
+
+    /// Reads all of it on a thread, which ends with this future.
+    pub(super) async fn verify(
+        self: &Arc<Self>,
+        replica: &Arc<dyn Replica>,
+        origin: SnapshotOrigin,
+    ) -> io::Result<()> {
+        if mutant::is("sends-unverified-copies") {
+            return Ok(());
+        }
+        let (snapshot, replica, cancel) =
+            (Arc::clone(self), Arc::clone(replica), CancellationToken::new());
+        let _cancel = cancel.clone().drop_guard();
+        let verified =
+            tokio::task::spawn_blocking(move || replica.verify(&snapshot.path, origin, &cancel));
+        verified.await.map_err(io::Error::other)?.map_err(io::Error::other)
+    }
+}
+
+impl Drop for SnapshotDir {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %self.path.display(), %error, "a copy could not be removed");
+        }
+    }
+}
+
+pub(super) fn invalid_data(error: DecodeError) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}

@@ -1,0 +1,280 @@
+//! A link: one connection between two nodes that multiplexes calls in both directions.
+//!
+//! ```text
+//! frame   length of the body (4 bytes), number of the call (8 bytes), kind (1 byte), body
+//! ```
+//!
+//! An answer has the number of its call. Calls of the accepting end have the top bit set, and are made only after an offer of the dialling end:
+//! a keepalive frame whose body is the link's purpose.
+//!
+//! Both ends send keepalives. So a suspended or lost node is found out by its silence, and a large body over a slow line is not taken for that.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::{Buf as _, Bytes, BytesMut};
+use kvstore_storage::Reservation;
+use parking_lot::Mutex;
+use tokio::{
+    io::{
+        AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter, ReadHalf,
+        WriteHalf,
+    },
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::messages::FAILED;
+
+/// A connection, whatever it goes over.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// A connection to another node.
+pub type BoxStream = Box<dyn Stream>;
+
+const FRAME_HEADER_BYTES: usize = 13;
+/// No group of writes is as large.
+const FRAME_BYTES_MAX: usize = 512 << 20;
+/// Frames that wait to be sent.
+const QUEUE_MAX: usize = 256;
+const KEEPALIVE: u8 = 0;
+/// Set in the numbers of the accepting end's calls.
+const REVERSE: u64 = 1 << 63;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A request or an answer.
+struct Frame {
+    call: u64,
+    kind: u8,
+    body: Bytes,
+}
+
+/// Why a call failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum CallError {
+    /// The other node did not get it.
+    #[error("the node can't be reached: {0}")]
+    NotSent(String),
+    /// The other node may have done what it was asked for.
+    #[error("the connection ended before the answer came")]
+    Lost,
+    /// The other node responded with this error.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+/// The handler of other nodes' calls.
+#[async_trait]
+pub(crate) trait PeerRequestHandler: Send + Sync {
+    async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String>;
+
+    /// Memory for a body that is about to come. Until there is some, nothing more is read of the link.
+    async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation>;
+}
+
+/// This node's end of all its links.
+#[derive(Default)]
+pub(crate) struct Endpoint {
+    /// Set once the node is made, which needs links before.
+    pub(crate) handler: OnceLock<Weak<dyn PeerRequestHandler>>,
+    /// Ends all links.
+    pub(crate) close_all: CancellationToken,
+}
+
+/// One end of a link, which closes when this is dropped.
+pub(crate) struct PeerConnection {
+    /// The node at the other end.
+    pub(crate) peer: u64,
+    state: Arc<PeerConnectionState>,
+    _task: JoinSet<()>,
+}
+
+struct PeerConnectionState {
+    frames: mpsc::Sender<Frame>,
+    /// Calls that await their responses.
+    pending: Mutex<HashMap<u64, oneshot::Sender<Frame>>>,
+    next_call: AtomicU64,
+    /// The top bit of this end's calls.
+    direction: u64,
+    offer: OnceLock<u8>,
+    closed: CancellationToken,
+}
+
+impl PeerConnection {
+    /// `purpose` is set if this node dialled the connection.
+    pub(crate) fn start(
+        stream: BoxStream,
+        peer: u64,
+        purpose: Option<u8>,
+        endpoint: Arc<Endpoint>,
+    ) -> Self {
+        let (reader, writer) = tokio::io::split(stream);
+        let (frames, queue) = mpsc::channel(QUEUE_MAX);
+        if let Some(purpose) = purpose {
+            // The queue is empty.
+            let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
+        }
+        let direction = if purpose.is_some() { 0 } else { REVERSE };
+        let (pending, next_call) = (Mutex::default(), AtomicU64::new(direction + 1));
+        let state = Arc::new(PeerConnectionState {
+            frames,
+            pending,
+            next_call,
+            direction,
+            offer: OnceLock::new(),
+            closed: CancellationToken::new(),
+        });
+        let (mut task, shared, guard) =
+            (JoinSet::new(), Arc::clone(&state), state.closed.clone().drop_guard());
+        task.spawn(async move {
+            let _close_on_exit = guard;
+            tokio::select! {
+                _ = shared.receive(reader, &endpoint) => {}
+                _ = send(writer, queue) => {}
+                () = endpoint.close_all.cancelled() => {}
+            }
+        });
+        Self { peer, state, _task: task }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state.closed.is_cancelled()
+    }
+
+    pub(crate) async fn closed(&self) {
+        self.state.closed.cancelled().await;
+    }
+
+    /// The purpose for which the dialling end takes calls over this accepted link, if it does.
+    pub(crate) fn offered_for(&self) -> Option<u8> {
+        self.state.offer.get().copied()
+    }
+
+    /// Calls the other node.
+    pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
+        // Nothing is awaited between registering and queueing the call, so a caller that gives up leaves no entry without a request.
+        let permit = self
+            .state
+            .frames
+            .reserve()
+            .await
+            .map_err(|_| CallError::NotSent("the connection has ended".into()))?;
+        let (call, (sender, reply)) =
+            (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        self.state.pending.lock().insert(call, sender);
+        permit.send(Frame { call, kind, body });
+        let reply = tokio::select! {
+            biased;
+            reply = reply => reply.ok(),
+            () = self.closed() => None,
+        };
+        let Frame { kind, body, .. } = reply.ok_or(CallError::Lost)?;
+        if kind == FAILED {
+            Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned()))
+        } else {
+            Ok(body)
+        }
+    }
+}
+
+impl PeerConnectionState {
+    /// Delivers answers, and answers calls, several at a time, until the connection ends or is silent.
+    async fn receive(
+        &self,
+        mut reader: ReadHalf<BoxStream>,
+        endpoint: &Endpoint,
+    ) -> io::Result<()> {
+        let mut buffer = BytesMut::with_capacity(64 << 10);
+        let mut calls = JoinSet::new();
+        loop {
+            let mut header = read_bytes(&mut reader, &mut buffer, FRAME_HEADER_BYTES).await?;
+            let (length, call, kind) =
+                (header.get_u32_le() as usize, header.get_u64_le(), header.get_u8());
+            if length > FRAME_BYTES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            if kind == KEEPALIVE {
+                if let Some(purpose) = read_bytes(&mut reader, &mut buffer, length).await?.first() {
+                    self.offer.get_or_init(|| *purpose);
+                }
+            } else if call & REVERSE == self.direction {
+                let body = read_bytes(&mut reader, &mut buffer, length).await?;
+                // The caller may have given up.
+                let _ = self
+                    .pending
+                    .lock()
+                    .remove(&call)
+                    .map(|caller| caller.send(Frame { call, kind, body }));
+            } else {
+                let handler = endpoint.handler.get().and_then(Weak::upgrade);
+                let reservation = if let Some(handler) = &handler {
+                    handler.reserve_memory(kind, length as u64).await
+                } else {
+                    None
+                };
+                let (body, frames) =
+                    (read_bytes(&mut reader, &mut buffer, length).await?, self.frames.clone());
+                calls.spawn(async move {
+                    let _reservation = reservation;
+                    let reply = if let Some(handler) = handler {
+                        handler.handle(kind, body).await
+                    } else {
+                        Err("the node is starting".into())
+                    };
+                    let (kind, body) =
+                        reply.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
+                    // The link may have ended.
+                    let _ = frames.send(Frame { call, kind, body }).await;
+                });
+                while calls.try_join_next().is_some() {}
+            }
+        }
+    }
+}
+
+async fn read_bytes(
+    reader: &mut ReadHalf<BoxStream>,
+    buffer: &mut BytesMut,
+    length: usize,
+) -> io::Result<Bytes> {
+    buffer.reserve(length.saturating_sub(buffer.len()));
+    while buffer.len() < length {
+        if timeout(READ_TIMEOUT, reader.read_buf(buffer)).await?? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(buffer.split_to(length).freeze())
+}
+
+async fn send(writer: WriteHalf<BoxStream>, mut queue: mpsc::Receiver<Frame>) -> io::Result<()> {
+    let mut writer = BufWriter::with_capacity(64 << 10, writer);
+    loop {
+        if queue.is_empty() {
+            writer.flush().await?;
+        }
+        let keepalive = Some(Frame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
+        let Some(Frame { call, kind, body }) =
+            timeout(KEEPALIVE_INTERVAL, queue.recv()).await.unwrap_or(keepalive)
+        else {
+            return Ok(());
+        };
+        writer
+            .write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes())
+            .await?;
+        writer.write_all(&call.to_le_bytes()).await?;
+        writer.write_all(&[kind]).await?;
+        writer.write_all(&body).await?;
+    }
+}

@@ -1,0 +1,164 @@
+//! What a node answers to the others.
+
+use std::{fmt::Display, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use kvstore_embedded::replication::Replica;
+use kvstore_storage::Reservation;
+use kvstore_types::{DecodeError, encoding::Writer as _};
+use openraft::raft::AppendEntriesResponse;
+use tokio::time::Instant;
+
+use super::{
+    batch_codec::{decode_batch, decode_restore, encode_write_reply},
+    messages::{
+        self, APPEND, CHANGE_MEMBERS, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
+        REQUEST_LEADERSHIP_TRANSFER, RESTORE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER,
+        TIMED_WRITE, TRANSFER, VOTE, WRITE,
+    },
+    peer_connection::PeerRequestHandler,
+};
+use crate::{
+    member::Member,
+    membership::changes::decode_change,
+    raft::{
+        codec::{encoded, put_vote},
+        raft_types::{LogId, Vote},
+    },
+};
+
+/// How long another node's write waits for memory. Then it is taken all the same: that node has waited with it, and holds it too.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+#[async_trait]
+impl<E: Replica> PeerRequestHandler for Member<E> {
+    async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
+        match kind {
+            WRITE | TIMED_WRITE => {
+                let answer = self
+                    .write_locally(Arc::new(decode_batch(&body).map_err(malformed_request)?))
+                    .await;
+                Ok(encode_write_reply(&answer, self.engine.applied().number))
+            }
+            RESTORE => {
+                let answer = self
+                    .restore_locally(Arc::new(decode_restore(&body).map_err(malformed_request)?))
+                    .await;
+                Ok(encode_write_reply(&answer, self.engine.applied().number))
+            }
+            READ_INDEX => Ok(self
+                .read_index()
+                .await
+                .map_or_else(Bytes::new, |committed| encoded(|out| out.put_varint(committed)))),
+            CHANGE_MEMBERS | REQUEST_LEADERSHIP_TRANSFER => self
+                .change_members_as_leader(&decode_change(&body).map_err(malformed_request)?)
+                .await
+                .map(|()| Bytes::new()),
+            HAS_ENTRY => self.handle_entry_check(&body).await.map_err(malformed_request),
+            NODE_STATUS => Ok(self.node_status().encode()),
+            _ if self.exclusion.has_diverged() => {
+                Err("the node has diverged from its cluster".into())
+            }
+            _ => self.handle_raft_request(kind, body).await,
+        }
+    }
+
+    /// Raft's own messages never wait for memory: what holds it may be writes that wait for them.
+    async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation> {
+        let deadline = Instant::now() + MEMORY_WAIT_MAX;
+        while matches!(kind, WRITE | TIMED_WRITE | RESTORE) && Instant::now() < deadline {
+            if let Some(reservation) = self.budget.reserve(bytes) {
+                return Some(reservation);
+            }
+            tokio::time::sleep(MEMORY_RETRY_INTERVAL).await;
+        }
+        None
+    }
+}
+
+impl<E: Replica> Member<E> {
+    async fn handle_raft_request(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
+        let inbox = &self.snapshots.inbox;
+        match kind {
+            APPEND => {
+                let (request, known_end) =
+                    messages::decode_append(&body).map_err(malformed_request)?;
+                let (vote, previous, is_heartbeat) =
+                    (request.vote, request.prev_log_id, request.entries.is_empty());
+                self.check_log_end(known_end)?;
+                self.check_leader(vote).await?;
+                self.check_entries(&request)?;
+                Ok(messages::encode_append_reply(&tokio::select! {
+                    biased;
+                    reply = self.receiver.append(request) => reply?,
+                    () = self.wait_for_early_heartbeat_ack(vote, previous), if is_heartbeat => AppendEntriesResponse::Success,
+                }))
+            }
+            VOTE | PRE_VOTE => {
+                let (request, known_end) =
+                    messages::decode_vote(&body).map_err(malformed_request)?;
+                // After a fork, the pre-vote of a returning node must not stop the nodes that serve. That node raises the alarm itself.
+                if kind == VOTE || !self.is_ready() {
+                    self.check_log_end(known_end)?;
+                }
+                self.check_candidate(&request)?;
+                let reply = if kind == VOTE {
+                    self.raft.vote(request).await
+                } else {
+                    self.raft.pre_vote(request).await
+                };
+                Ok(messages::encode_vote_reply(&reply.map_err(error_text)?))
+            }
+            TRANSFER => {
+                let request = messages::decode_transfer(&body).map_err(malformed_request)?;
+                self.raft
+                    .handle_transfer_leader(request)
+                    .await
+                    .map_err(error_text)?
+                    .map(|()| Bytes::new())
+                    .map_err(error_text)
+            }
+            SNAPSHOT_OFFER => tokio::task::block_in_place(|| inbox.handle_offer(&body))
+                .map(|()| Bytes::new())
+                .map_err(error_text),
+            SNAPSHOT_CHUNK => tokio::task::block_in_place(|| inbox.write_chunk(&body))
+                .map(|()| Bytes::new())
+                .map_err(error_text),
+            SNAPSHOT_END => {
+                let (vote, snapshot) = self.snapshots.finish(&body).await.map_err(error_text)?;
+                self.check_leader(vote).await?;
+                let own_vote = self.receiver.install(vote, snapshot).await?;
+                Ok(encoded(|out| put_vote(out, Some(&own_vote))))
+            }
+            other => Err(format!("this version knows no call of the kind {other}")),
+        }
+    }
+
+    /// Resolves where a heartbeat can be acknowledged before Raft does so, which waits for all entries that are being synced. With a slow disk
+    /// in its majority a leader would lose its lease. The vote is read in Raft's own task, after the heartbeat has come.
+    async fn wait_for_early_heartbeat_ack(&self, vote: Vote, previous: Option<LogId>) {
+        tokio::time::sleep(self.timing.heartbeat() / 16).await;
+        let flushed = self.raft.watch_log_progress().get();
+        let is_flushed =
+            flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= previous);
+        if !(is_flushed
+            && self
+                .raft
+                .with_raft_state(move |state| *state.vote_ref() == vote)
+                .await
+                .unwrap_or(false))
+        {
+            std::future::pending().await
+        }
+    }
+}
+
+fn malformed_request(error: DecodeError) -> String {
+    format!("the call is garbled: {error}")
+}
+
+fn error_text(error: impl Display) -> String {
+    error.to_string()
+}

@@ -1,0 +1,56 @@
+//! Links between nodes: closed ports, new addresses, and a secret that is rotated.
+
+use crate::cluster_harness::{ClusterHarness, url};
+
+/// The leader could not send it entries, so each read there failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn undialable_node_serves_over_its_outgoing_connections() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    let follower = (harness.leader().await + 1) % 3;
+    harness.stop(follower).await;
+    harness.write((follower + 1) % 3, "meanwhile", "2").await;
+    harness.start_with(follower, |launch| launch.url = "http://elsewhere".into()).await;
+    assert_eq!(harness.read(follower, "meanwhile").await.as_deref(), Some("2"));
+    harness.write(follower, "own", "3").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_all_moved_find_each_other_through_node_list() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    for node in 0..3 {
+        harness.stop(node).await;
+    }
+    for node in 0..3 {
+        let moved = |node| format!("{}:81", url(node));
+        harness
+            .start_with(node, |launch| {
+                (launch.url, launch.membership.nodes) = (moved(node), (0..3).map(moved).collect())
+            })
+            .await;
+    }
+    for node in 0..3 {
+        assert_eq!(harness.read(node, "first").await.as_deref(), Some("1"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_serves_throughout_secret_rotation() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    for (secret, also) in [
+        ("of all three", Some("the new one")),
+        ("the new one", Some("of all three")),
+        ("the new one", None),
+    ] {
+        for node in 0..3 {
+            harness.stop(node).await;
+            harness
+                .start_with(node, |launch| {
+                    (launch.membership.secret, launch.membership.secret_also) =
+                        (secret.into(), also.map(Into::into))
+                })
+                .await;
+            harness.write(node, "secret", secret).await;
+            assert_eq!(harness.read(node, "secret").await.as_deref(), Some(secret));
+        }
+    }
+}

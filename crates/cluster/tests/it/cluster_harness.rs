@@ -1,0 +1,194 @@
+//! `ClusterHarness`: nodes in one process that a test starts, stops and configures one by one.
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_cluster::{Membership, open_cluster};
+use kvstore_conformance::data_dirs::config;
+use kvstore_embedded::{EmbeddedConfig, identify};
+use kvstore_storage::{Clock, ClusterStatus, MemoryPlan, OpenError, Store, SystemClock};
+use kvstore_types::{Consistency, Key, Projection};
+use tempfile::TempDir;
+
+use crate::cluster::{NODES, PipeNetwork, data_dir, put};
+
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// How a node is started.
+pub(crate) struct NodeOptions {
+    pub(crate) config: EmbeddedConfig,
+    pub(crate) membership: Membership,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Where it takes connections.
+    pub(crate) url: String,
+}
+
+pub(crate) struct ClusterHarness {
+    running: BTreeMap<usize, Arc<dyn Store>>,
+    pipes: PipeNetwork,
+    dir: TempDir,
+}
+
+pub(crate) async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(started.elapsed() < WAIT_MAX, "not in {WAIT_MAX:?}: {description}");
+        kvstore_testkit::pause().await;
+    }
+}
+
+/// Repeats an opening while the threads of the last one still hold the directory.
+pub(crate) async fn retry_while_in_use<T>(
+    open: impl Fn() -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
+    let started = Instant::now();
+    loop {
+        match tokio::task::block_in_place(&open) {
+            Err(OpenError::InUse(_)) if started.elapsed() < WAIT_MAX => {
+                kvstore_testkit::pause().await
+            }
+            opened => return opened,
+        }
+    }
+}
+
+pub(crate) fn url(node: usize) -> String {
+    format!("http://n{}", node + 1)
+}
+
+impl ClusterHarness {
+    pub(crate) fn empty() -> Self {
+        Self {
+            running: BTreeMap::new(),
+            pipes: PipeNetwork::default(),
+            dir: TempDir::new().expect("a directory"),
+        }
+    }
+
+    /// Three nodes that serve.
+    pub(crate) async fn with_three_nodes() -> Self {
+        let mut harness = Self::empty();
+        for node in 0..3 {
+            harness.start(node).await;
+        }
+        for node in 0..3 {
+            harness.write(node, "first", "1").await;
+        }
+        harness
+    }
+
+    pub(crate) fn data(&self, node: usize) -> PathBuf {
+        data_dir(self.dir.path(), node)
+    }
+
+    pub(crate) fn config(&self, node: usize) -> EmbeddedConfig {
+        EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..config(&self.data(node), None) }
+    }
+
+    pub(crate) async fn start(&mut self, node: usize) {
+        self.start_with(node, |_| {}).await;
+    }
+
+    pub(crate) async fn start_with(&mut self, node: usize, change: impl FnOnce(&mut NodeOptions)) {
+        self.try_start(node, change).await.expect("a node");
+    }
+
+    pub(crate) async fn try_start(
+        &mut self,
+        node: usize,
+        change: impl FnOnce(&mut NodeOptions),
+    ) -> Result<(), OpenError> {
+        let (nodes, connect) = (NODES.map(str::to_owned).to_vec(), self.pipes.connect());
+        let membership = Membership {
+            nodes,
+            secret: "of all three".into(),
+            secret_also: None,
+            bootstrap_blocker: None,
+            listener_problem: None,
+            connect,
+        };
+        let mut launch = NodeOptions {
+            config: self.config(node),
+            membership,
+            clock: Arc::new(SystemClock::default()),
+            url: url(node),
+        };
+        change(&mut launch);
+        let (store, accept) = retry_while_in_use(|| {
+            open_cluster(&launch.config, Arc::clone(&launch.clock), launch.membership.clone())
+        })
+        .await?;
+        self.pipes.listen(&launch.url, accept);
+        self.running.insert(node, store);
+        Ok(())
+    }
+
+    pub(crate) async fn stop(&mut self, node: usize) {
+        self.running.remove(&node).expect("it runs").shutdown().await.expect("stopped");
+    }
+
+    /// Waits until the threads of a stopped node have let go of its directory.
+    pub(crate) async fn wait_until_free(&self, node: usize) {
+        retry_while_in_use(|| identify(&self.data(node))).await.expect("a data directory");
+    }
+
+    pub(crate) async fn empty_directory(&self, node: usize) {
+        self.wait_until_free(node).await;
+        std::fs::remove_dir_all(self.data(node)).expect("removed");
+    }
+
+    pub(crate) fn node(&self, node: usize) -> &Arc<dyn Store> {
+        self.running.get(&node).expect("it runs")
+    }
+
+    pub(crate) fn cluster(&self, node: usize) -> ClusterStatus {
+        self.node(node).status().cluster.expect("a cluster")
+    }
+
+    pub(crate) fn id(&self, node: usize) -> u64 {
+        let identity = self.node(node).identity().expect("an identity");
+        u64::from_str_radix(identity.get(..16).expect("32 digits"), 16).expect("a number")
+    }
+
+    /// The running node that leads, once there is one.
+    pub(crate) async fn leader(&self) -> usize {
+        let is_leader = |node: &usize| {
+            self.cluster(*node).leader().is_some_and(|leader| leader.id == self.id(*node))
+        };
+        let mut leader = None;
+        until("a node leads", async || {
+            leader = self.running.keys().copied().find(is_leader);
+            leader.is_some()
+        })
+        .await;
+        leader.expect("just found")
+    }
+
+    /// Writes at a node, and repeats until that succeeds.
+    pub(crate) async fn write(&self, node: usize, key: &str, value: &str) {
+        until(&format!("node {node} takes a write of {key}"), async || {
+            self.node(node).write(put(key, value)).await.is_ok()
+        })
+        .await;
+    }
+
+    /// Reads at a node, and repeats until that succeeds.
+    pub(crate) async fn read(&self, node: usize, key: &str) -> Option<String> {
+        let (key, mut entry) = (Key::new(key).expect("a key"), None);
+        until(&format!("node {node} serves a read"), async || {
+            self.node(node)
+                .read(&key, Projection::Full, Consistency::Linearizable)
+                .await
+                .map(|read| entry = read)
+                .is_ok()
+        })
+        .await;
+        entry
+            .and_then(|entry| entry.value)
+            .map(|value| String::from_utf8_lossy(&value).into_owned())
+    }
+}

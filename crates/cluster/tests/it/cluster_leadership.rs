@@ -1,0 +1,280 @@
+//! Where the lead goes: to a node that can write and be reached, or to the one that an operator names. And what health says meanwhile.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use kvstore_cluster::{BoxStream, Connect};
+use kvstore_storage::{MembershipChange, Reason, StoreError, StoreState};
+use kvstore_types::{
+    Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::{
+    cluster::put,
+    cluster_harness::{ClusterHarness, NodeOptions, until, url},
+};
+
+fn without_disk_space(launch: &mut NodeOptions) {
+    launch.config.min_free_space_bytes = u64::MAX;
+}
+
+/// Three nodes, of which the one that is given leads alone at first, and then has the two others beside it.
+async fn cluster_with_initial_leader(launch: impl Fn(&mut NodeOptions)) -> (ClusterHarness, usize) {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    let node = harness.leader().await;
+    let [behind, other] = [(node + 1) % 3, (node + 2) % 3];
+    harness.stop(behind).await;
+    harness.write(node, "later", "2").await;
+    harness.stop(other).await;
+    harness.stop(node).await;
+    // Its log is the only one that can win.
+    harness.start_with(node, launch).await;
+    harness.start(behind).await;
+    assert_eq!(harness.read(behind, "later").await.as_deref(), Some("2"));
+    harness.start(other).await;
+    (harness, node)
+}
+
+/// The connections between the nodes outlasted its certificate, so all called it healthy, and it kept the lead.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_with_expired_certificate_reports_it_and_steps_down() {
+    let expired = |launch: &mut NodeOptions| {
+        launch.membership.listener_problem = Some(Arc::new(|| Some("it has expired".to_owned())))
+    };
+    let (harness, node) = cluster_with_initial_leader(expired).await;
+    until("another node leads, and names the cause", async || {
+        let leader = harness.leader().await;
+        let problem = harness
+            .cluster(leader)
+            .nodes
+            .into_iter()
+            .find(|member| member.id == harness.id(node))
+            .and_then(|member| member.problem);
+        leader != node && problem.is_some_and(|problem| problem.contains("it has expired"))
+    })
+    .await;
+}
+
+/// All writes of the cluster got 507 for as long as it led.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_with_full_disk_transfers_leadership() {
+    let (harness, full) = cluster_with_initial_leader(without_disk_space).await;
+    for node in 0..3 {
+        harness.write(node, "again", "3").await;
+    }
+    assert_ne!(harness.leader().await, full);
+    let other = (full + 1) % 3;
+    until("the others name its disk", async || {
+        let cluster = harness.cluster(other);
+        let member =
+            cluster.nodes.iter().find(|node| node.id == harness.id(full)).expect("a member");
+        member.state == Some(StoreState::DiskFull)
+            && member.problem.as_ref().is_some_and(|problem| problem.contains("free disk space"))
+    })
+    .await;
+    assert_eq!(harness.cluster(other).failure_tolerance(), 0);
+    let error = harness
+        .node(other)
+        .change_members(MembershipChange::TransferLeadership { id: harness.id(full) })
+        .await
+        .expect_err("it has no room");
+    assert!(error.to_string().contains("not fit to lead"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_with_all_disks_full_has_leader_and_accepts_deletes() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    for node in 0..3 {
+        harness.stop(node).await;
+    }
+    for node in 0..3 {
+        harness.start_with(node, without_disk_space).await;
+    }
+    until("a put is refused for want of room", async || {
+        harness.node(0).write(put("k", "v")).await.expect_err("no room").rejection_reason()
+            == Some(Reason::DiskFull)
+    })
+    .await;
+    let item = Item {
+        key: Key::new("first").expect("a key"),
+        mutation: Mutation::Delete,
+        condition: None,
+    };
+    let delete = Arc::new(WriteBatch::one(item, None));
+    until("a delete is taken", async || {
+        matches!(harness.node(1).write(Arc::clone(&delete)).await, Ok(Outcome::Applied(_)))
+    })
+    .await;
+    assert_eq!(harness.read(2, "first").await, None);
+}
+
+/// It reached the others and kept the lead, and they refused every request.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_behind_closed_port_steps_down_and_reports_why() {
+    let (harness, closed) =
+        cluster_with_initial_leader(|launch| launch.url = "http://closed".into()).await;
+    until("another node leads", async || harness.leader().await != closed).await;
+    for node in 0..3 {
+        harness.write(node, "again", "3").await;
+    }
+    let expected = format!("can't connect to this one at {}", url(closed));
+    until("it names the cause", async || {
+        harness.node(closed).status().problem.is_some_and(|problem| problem.contains(&expected))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_can_transfer_leadership_through_any_node() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    for (asked, chosen) in [(0, 1), (0, 2), (2, 0), (0, 0)] {
+        let transfer = || {
+            harness
+                .node(asked)
+                .change_members(MembershipChange::TransferLeadership { id: harness.id(chosen) })
+        };
+        until("the chosen node leads", async || {
+            transfer().await.is_ok() && harness.leader().await == chosen
+        })
+        .await;
+    }
+    let stopped = harness.id(1);
+    harness.stop(1).await;
+    for (id, reason) in [(stopped, "does not answer"), (7, "there is no node 0000000000000007")] {
+        let error = harness
+            .node(0)
+            .change_members(MembershipChange::TransferLeadership { id })
+            .await
+            .expect_err("no such leader");
+        assert!(
+            matches!(&error, StoreError::Membership(message) if message.contains(reason)),
+            "{error}"
+        );
+    }
+}
+
+/// The survivor called itself the leader, and its refusals spoke of overload.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_quorum_is_not_ready_and_reports_why() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    let survivor = harness.leader().await;
+    until("a node is to spare", async || harness.cluster(survivor).failure_tolerance() == 1).await;
+    harness.stop((survivor + 1) % 3).await;
+    harness.stop((survivor + 2) % 3).await;
+    until("it is not ready", async || {
+        harness.node(survivor).status().state == StoreState::Unreachable
+            && !harness.cluster(survivor).has_majority()
+    })
+    .await;
+    let cluster = harness.cluster(survivor);
+    assert!(
+        cluster.leader().is_none()
+            && cluster.problem().is_some_and(|problem| problem.contains("majority")),
+        "{cluster:?}"
+    );
+    let key = Key::new("first").expect("a key");
+    let read = harness
+        .node(survivor)
+        .read(&key, Projection::Full, Consistency::Linearizable)
+        .await
+        .expect_err("no majority");
+    let write = harness.node(survivor).write(put("k", "v")).await.expect_err("no majority");
+    for error in [read, write] {
+        assert!(
+            matches!(error.rejection_reason(), Some(Reason::NoMajority | Reason::NoLeader)),
+            "{error}"
+        );
+    }
+    assert!(
+        harness
+            .node(survivor)
+            .read(&key, Projection::Full, Consistency::Stale)
+            .await
+            .expect("a stale read")
+            .is_some()
+    );
+}
+
+/// It was 5 to 60 nearly always, since it counted from the last contact.
+#[tokio::test(flavor = "multi_thread")]
+async fn healthy_nodes_report_no_lag_under_load() {
+    let harness = ClusterHarness::with_three_nodes().await;
+    let mut in_a_row = 0;
+    until("no node is behind at 50 looks in a row", async || {
+        harness.write(0, "k", "v").await;
+        let is_caught_up = (0..3)
+            .all(|node| harness.cluster(node).nodes.iter().all(|member| member.lag == Some(0)));
+        in_a_row = if is_caught_up { in_a_row + 1 } else { 0 };
+        in_a_row == 50
+    })
+    .await;
+}
+
+/// Links that lose the first answer to a forwarded write.
+fn drop_first_write_reply(connect: Connect) -> Connect {
+    const WRITE: u8 = 16;
+    let has_lost = Arc::new(AtomicBool::new(false));
+    Arc::new(move |url| {
+        let (connected, has_lost) = (connect(url), Arc::clone(&has_lost));
+        Box::pin(async move {
+            let (near, far) = tokio::io::duplex(256 << 10);
+            let ((mut calls, mut replies), (mut from, mut to)) =
+                (tokio::io::split(far), tokio::io::split(connected.await?));
+            tokio::spawn(async move { tokio::io::copy(&mut calls, &mut to).await });
+            tokio::spawn(async move {
+                // The handshake, then frames.
+                tokio::io::copy(&mut (&mut from).take(14 + 8 + 32 + 32), &mut replies).await?;
+                let mut header = [0; 13];
+                while from.read_exact(&mut header).await.is_ok() {
+                    let mut body = vec![
+                        0;
+                        u32::from_le_bytes([header[0], header[1], header[2], header[3]])
+                            as usize
+                    ];
+                    from.read_exact(&mut body).await?;
+                    if header[12] != WRITE || has_lost.swap(true, Ordering::SeqCst) {
+                        replies.write_all(&[&header[..], &body].concat()).await?;
+                    }
+                }
+                replies.shutdown().await
+            });
+            Ok(Box::new(near) as BoxStream)
+        })
+    })
+}
+
+/// The repeat met a cluster without room, and the client was given 507, "not applied".
+#[tokio::test(flavor = "multi_thread")]
+async fn rejected_retry_preserves_unknown_outcome_of_first_attempt() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    let leader = harness.leader().await;
+    let asked = (leader + 1) % 3;
+    harness.stop(asked).await;
+    harness
+        .start_with(asked, |launch| {
+            without_disk_space(launch);
+            launch.membership.connect =
+                drop_first_write_reply(Arc::clone(&launch.membership.connect));
+        })
+        .await;
+    harness.read(asked, "first").await;
+    let leader = harness.leader().await;
+    let item = Item {
+        key: Key::new("k").expect("a key"),
+        mutation: Mutation::Put { value: b"v".to_vec().into(), ttl: None },
+        condition: None,
+    };
+    let (node, batch) = (
+        Arc::clone(harness.node(asked)),
+        Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key")))),
+    );
+    let written = tokio::spawn(async move { node.write(batch).await });
+    until("it is applied", async || harness.read(leader, "k").await.is_some()).await;
+    harness.stop(leader).await;
+    harness.start_with(leader, without_disk_space).await;
+    let outcome = written.await.expect("no panic");
+    assert!(!outcome.as_ref().is_err_and(StoreError::is_not_applied), "{outcome:?}");
+}

@@ -1,0 +1,160 @@
+//! The tables do not take what is in the log, as on a full disk: reads are complete all the same, and the committer does not wait.
+
+use kvstore_storage::Budget;
+use kvstore_types::{
+    IdempotencyKey, Item, KeyRange, Mutation, Value, limits::IDEMPOTENCY_KEPT_SECONDS,
+};
+
+use super::{
+    queued_groups::{START, TestRng, open, test_key},
+    *,
+};
+use crate::memory::MemoryEngine;
+
+#[test]
+fn scans_and_multi_key_reads_include_dirty_data() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let (engine, model) = (open(dir.path()), MemoryEngine::default());
+    let mut rng = TestRng(3);
+    let mut write = |groups: u32| {
+        for _ in 0..groups {
+            let batch = rng.batch(model.position().revision);
+            let group = [Proposal { batch, headers: None }];
+            let found = engine.apply(&group, START).expect("it is in the log");
+            let expected = model.apply(&group, START).expect("the specification writes");
+            assert_eq!(format!("{found:?}"), format!("{expected:?}"));
+        }
+    };
+    write(20);
+    engine.flush().expect("all is in tables");
+    let database = engine.database.load_full();
+    let write_back_guard = database.write_back_lock.lock();
+    write(20);
+    let now = model.position().stamp;
+    engine.set_stamp(now, &[("name", b"value")]).expect("it is in the log");
+    let all = RangeQuery { limit: 2, ..RangeQuery::of(KeyRange::all()) };
+    let after = Some(test_key(1));
+    for scan in [
+        RangeQuery::of(KeyRange::all()),
+        all.clone(),
+        RangeQuery { after, reverse: true, ..all.clone() },
+        RangeQuery { reverse: true, ..all },
+    ] {
+        assert!(
+            matches!(engine.read_range(&scan, now, ReadTier::Memory), Err(EngineError::WouldBlock)),
+            "an async worker does not wait"
+        );
+        let found = engine.read_range(&scan, now, ReadTier::Disk).expect("a page").value;
+        let expected = model.read_range(&scan, now, ReadTier::Disk).expect("a page").value;
+        assert_eq!(found.entries, expected.entries, "{scan:?}");
+        assert_eq!(found.next.is_some(), expected.next.is_some(), "{scan:?}");
+    }
+    let keys: Vec<_> = (0..6).map(test_key).collect();
+    let found = engine.get_many(&keys, now).expect("entries").value;
+    assert_eq!(found, model.get_many(&keys, now).expect("entries").value);
+    assert_eq!(engine.meta("name").expect("readable").as_deref(), Some(&b"value"[..]));
+    drop(write_back_guard);
+    engine.flush().expect("it is written now");
+    assert!(database.dirty.lock().overlay().is_empty());
+}
+
+fn put(value: Value, request: Option<&str>) -> Proposal {
+    let item =
+        Item { key: test_key(0), mutation: Mutation::Put { value, ttl: None }, condition: None };
+    Proposal {
+        batch: Arc::new(WriteBatch::one(
+            item,
+            request.map(|key| IdempotencyKey::new(key).expect("a key")),
+        )),
+        headers: None,
+    }
+}
+
+/// Applies batches one by one while the write-back waits, and says which were repeats. Fails where the committer waits too.
+fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<Proposal>) -> Vec<bool> {
+    let (database, (reply, receiver)) = (engine.database.load_full(), channel());
+    let apply =
+        |proposal| match engine.apply(&[proposal], START).expect("it is in the log").as_slice() {
+            [Ok(Outcome::Applied(applied))] => applied.replayed,
+            outcomes => panic!("{outcomes:?}"),
+        };
+    let replayed = std::thread::scope(|scope| {
+        let _write_back_guard = database.write_back_lock.lock();
+        scope.spawn(move || reply.send(proposals.into_iter().map(apply).collect()));
+        receiver.recv_timeout(Duration::from_secs(30))
+    });
+    replayed.expect("the committer does not wait")
+}
+
+#[test]
+fn large_dirty_value_does_not_hold_request_budget() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let (engine, budget) = (open(dir.path()), Budget::new(1 << 20));
+    let database = engine.database.load_full();
+    let _write_back_guard = database.write_back_lock.lock();
+    for size in [100 << 10, 300 << 10] {
+        let bytes =
+            budget.reserve(2 * size as u64).expect("enough budget").attach(vec![7; size].into());
+        engine.apply(&[put(Value::from(bytes), None)], START).expect("it is in the log");
+        assert_eq!(budget.used(), 0, "after a put of {size} bytes");
+        let entry = engine
+            .get(&test_key(0), Projection::Full, START, ReadTier::Cache)
+            .expect("it is pinned in the cache");
+        assert_eq!(entry.and_then(|entry| entry.value).as_deref(), Some(&vec![7; size][..]));
+    }
+}
+
+#[test]
+fn committer_does_not_wait_for_write_back_during_scans() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let engine = open(dir.path());
+    // As if pages were read all the time, however slow this machine is.
+    *engine.database.load().last_scan_at.lock() =
+        Some(std::time::Instant::now() + Duration::from_secs(3_600));
+    assert_eq!(apply_with_blocked_write_back(&engine, vec![put("1".into(), None)]), [false]);
+}
+
+#[test]
+fn idempotency_lookup_does_not_wait_for_write_back() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let engine = open(dir.path());
+    engine.apply(&[put("1".into(), Some("written"))], START).expect("it is in the log");
+    engine.flush().expect("it is written");
+    let proposals =
+        ["new", "written", "new", "another"].map(|request| put("1".into(), Some(request)));
+    assert_eq!(
+        apply_with_blocked_write_back(&engine, proposals.into()),
+        [false, true, true, false]
+    );
+}
+
+#[test]
+fn expired_idempotency_records_are_found_until_deletion_commits() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let engine = open(dir.path());
+    let group = ["first", "second", "third"].map(|request| put("1".into(), Some(request)));
+    engine.apply(&group, START).expect("it is in the log");
+    engine.flush().expect("it is written");
+    let (database, later) =
+        (engine.database.load_full(), START.plus_seconds(IDEMPOTENCY_KEPT_SECONDS + 1));
+    for search in 0..2 {
+        assert_eq!(
+            database.expired_requests(later).expect("readable").0.len(),
+            3,
+            "search {search}, without a commit"
+        );
+    }
+    assert_eq!(engine.reclaim(&[], later, later).expect("it is in the log").requests, 3);
+    assert_eq!(
+        (
+            database.request_bytes(),
+            database.request(&IdempotencyKey::new("first").expect("a key")).expect("readable")
+        ),
+        (0, None)
+    );
+    assert_eq!(
+        database.requests_deleted_until.load(std::sync::atomic::Ordering::Relaxed),
+        START.as_micros() + 2,
+        "where the next search begins"
+    );
+}

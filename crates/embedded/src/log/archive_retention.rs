@@ -1,0 +1,141 @@
+//! `ArchiveRetention`: the part of the log that stays on disk because the archive lacks it, and the
+//! limits of that.
+//!
+//! The file `ARCHIVE` has the last archived record and the place: a start purges the log before it
+//! could ask the storage. It may be behind the archive, never ahead. This module must not know what
+//! a place is.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use parking_lot::Mutex;
+
+use super::wal::{ClosedSegment, RecordId};
+use crate::{
+    config::EmbeddedConfig,
+    disk::{
+        free_space::FreeSpaceMonitor,
+        small_files::{remove_if_exists, write_atomically},
+    },
+};
+
+pub(crate) const FILE: &str = "ARCHIVE";
+const FORMAT: &str = "kvstore archive 1\n";
+
+pub(crate) struct ArchiveRetention {
+    file: PathBuf,
+    progress: Mutex<Option<ArchiveProgress>>,
+    /// Later records are held.
+    after: AtomicU64,
+    bytes_max: u64,
+    space: FreeSpaceMonitor,
+}
+
+/// What the file says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ArchiveProgress {
+    pub(crate) location: String,
+    pub(crate) archived: Option<RecordId>,
+}
+
+/// What is held at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct RetainedLog {
+    pub after: u64,
+    pub bytes_max: u64,
+}
+
+impl RetainedLog {
+    /// Whether a file is held that ends with this record, and is followed by so many bytes.
+    /// `available_bytes`: how large the log could be before the disk is down to its floor. The
+    /// other half of that is left to the tables.
+    pub fn retains(self, last: u64, later_bytes: u64, available_bytes: u64) -> bool {
+        last > self.after && later_bytes < self.bytes_max.min(available_bytes / 2)
+    }
+}
+
+impl ArchiveRetention {
+    /// The hold of a store with an archive. Without a readable note it is on the whole log.
+    pub(crate) fn open(config: &EmbeddedConfig) -> Option<Self> {
+        let (bytes_max, file) = (config.archive_retention_bytes?, config.data_dir.join(FILE));
+        let progress = read(&config.data_dir);
+        let after = progress
+            .as_ref()
+            .and_then(|progress| progress.archived)
+            .map_or(0, |archived| archived.number);
+        let space = FreeSpaceMonitor::new(config.data_dir.clone(), config.min_free_space_bytes);
+        Some(Self { file, progress: Mutex::new(progress), after: after.into(), bytes_max, space })
+    }
+
+    pub(crate) fn progress(&self) -> Option<ArchiveProgress> {
+        self.progress.lock().clone()
+    }
+
+    pub(crate) fn write(&self, progress: ArchiveProgress) -> io::Result<()> {
+        let record =
+            progress.archived.map_or("none".into(), |RecordId { number, incarnation: run }| {
+                format!("{number} {run:016x}")
+            });
+        let text = format!("{FORMAT}record {record}\nplace {}\n", progress.location);
+        *self.progress.lock() = Some(progress);
+        write_atomically(&self.file, &text)
+    }
+
+    pub(crate) fn retain_after(&self, record: u64) {
+        self.after.store(record, Ordering::Relaxed);
+    }
+
+    pub(crate) fn retained(&self) -> RetainedLog {
+        RetainedLog { after: self.after.load(Ordering::Relaxed), bytes_max: self.bytes_max }
+    }
+
+    /// The last record of a single node's log that may be purged, on a disk that is missing so many bytes.
+    pub(crate) fn purgeable_until(&self, segments: &[ClosedSegment], missing_bytes: u64) -> u64 {
+        let (retained, all_bytes) =
+            (self.retained(), segments.iter().map(|segment| segment.bytes).sum::<u64>());
+        let available_bytes = self
+            .space
+            .free_bytes()
+            .saturating_add(all_bytes)
+            .saturating_sub(self.space.threshold_bytes());
+        let (mut purgeable_until, mut earlier_bytes) = (retained.after, 0);
+        for segment in segments {
+            let must_free = earlier_bytes < missing_bytes;
+            earlier_bytes += segment.bytes;
+            if !must_free
+                && retained.retains(segment.last, all_bytes - earlier_bytes, available_bytes)
+            {
+                break;
+            }
+            purgeable_until = purgeable_until.max(segment.last);
+        }
+        purgeable_until
+    }
+}
+
+/// Removes the note of a store that was opened without an archive, so that the next start with one asks the storage.
+pub(crate) fn remove_progress_file(root: &Path) {
+    // One that stays holds nothing meanwhile.
+    let _ = remove_if_exists(&root.join(FILE));
+}
+
+/// The note in a data directory, if there is a readable one.
+pub(crate) fn read(root: &Path) -> Option<ArchiveProgress> {
+    let text = fs::read_to_string(root.join(FILE)).ok()?;
+    let (record, location) = text
+        .strip_prefix(FORMAT)?
+        .strip_prefix("record ")?
+        .strip_suffix('\n')?
+        .split_once("\nplace ")?;
+    let archived = match record.split_once(' ') {
+        Some((number, run)) => Some(RecordId {
+            number: number.parse().ok()?,
+            incarnation: u64::from_str_radix(run, 16).ok()?,
+        }),
+        None => None,
+    };
+    Some(ArchiveProgress { location: location.to_owned(), archived })
+}

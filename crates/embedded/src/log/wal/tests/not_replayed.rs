@@ -1,0 +1,105 @@
+//! What no start needs: records that the state has, segments without any, the history that is kept for listeners.
+
+use super::*;
+
+/// A flipped bit in a record that lay in tables already had a start refused.
+#[test]
+fn corruption_in_applied_records_is_skipped() {
+    let test_log = TestLog::new();
+    let mut log = test_log.open();
+    let mut ends = vec![log.offset];
+    for _ in 0..12 {
+        let (entry_headers, values) = contents(log.next().number);
+        log.append(&entry_headers, values.iter()).expect("appended");
+        ends.push(log.offset);
+    }
+    let (path, run) = (log.current.name.path.clone(), log.run);
+    drop(log);
+    let intact = fs::read(&path).expect("readable");
+    let offset = |record: usize| usize::try_from(ends[record]).expect("small");
+    // Applied are 8 records. A header, what a header counts, several records, and the last one that the state has.
+    for (from, to) in [(0, 0), (2, 2), (3, 6), (7, 7), (0, 7)] {
+        for what in ["a bit of the header", "the last byte", "all of it"] {
+            let mut bytes = intact.clone();
+            let (begin, end) = (offset(from), offset(to + 1));
+            match what {
+                "a bit of the header" => bytes[begin + 20] ^= 1,
+                "the last byte" => bytes[end - 9] ^= 1,
+                _ => bytes[begin..end].fill(0),
+            }
+            fs::write(&path, &bytes).expect("writable");
+            let recovery =
+                Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation: run })
+                    .expect("readable");
+            assert!(
+                recovery.corruption().is_none(),
+                "{what}, records {from} to {to}: {:?}",
+                recovery.corruption()
+            );
+            let mut replayed = Vec::new();
+            let read = recovery.replay(|record| {
+                replayed.push(record.id.number);
+                io::Result::Ok(())
+            });
+            read.expect("readable");
+            assert_eq!(replayed, [9, 10, 11, 12], "{what}, records {from} to {to}");
+        }
+    }
+    // One that is needed is missed.
+    let mut bytes = intact;
+    bytes[offset(8) + 20] ^= 1;
+    fs::write(&path, &bytes).expect("writable");
+    let recovery =
+        Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation: run })
+            .expect("readable");
+    assert!(
+        recovery.corruption().is_some_and(|corruption| corruption.has_later_records),
+        "record 9 is damaged"
+    );
+}
+
+/// A prepared segment of 64 MiB was kept with each write that was cut off.
+#[test]
+fn empty_segments_are_not_quarantined() {
+    let test_log = TestLog::new();
+    test_log.append(3);
+    let (path, end) = test_log.newest();
+    fs::OpenOptions::new()
+        .write(true)
+        .open(&path)
+        .expect("writable")
+        .set_len(end as u64 - 8)
+        .expect("cut");
+    let next = SegmentName::new(&test_log.path(), STORE, 99);
+    next.create(STORE).expect("a prepared segment").set_len(1 << 20).expect("zeros");
+    let recovery = test_log.read();
+    assert!(recovery.corruption().is_some(), "the last record is cut off");
+    recovery.truncate(&test_log.dir.path().join("damaged")).expect("cut");
+    assert!(!next.path.exists(), "it holds nothing");
+    assert_eq!(
+        fs::read_dir(test_log.dir.path().join("damaged")).expect("a folder").count(),
+        1,
+        "the write that was cut off"
+    );
+}
+
+/// One start with a clock that was days ahead deleted the history.
+#[test]
+fn system_date_does_not_affect_segment_age() {
+    let test_log = TestLog::new();
+    for _ in 0..3 {
+        test_log.append(2);
+    }
+    for name in segment::list(&test_log.path(), STORE).expect("a directory") {
+        let file = fs::File::options().write(true).open(&name.path).expect("writable");
+        file.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("an old date");
+    }
+    let before = segment::list(&test_log.path(), STORE).expect("a directory").len();
+    let mut log = test_log.open();
+    log.purge(6, &ChangeRetention::default(), 0);
+    assert!(log.stats().bytes() < 10_000, "{} bytes for six small records", log.stats().bytes());
+    log.purge(6, &ChangeRetention::default(), 1);
+    drop(log);
+    let after = segment::list(&test_log.path(), STORE).expect("a directory").len();
+    assert_eq!(after, before, "the oldest gave way to the disk's need, and one was begun");
+}

@@ -1,0 +1,63 @@
+//! RocksDB's column families: one for each table.
+
+use kvstore_storage::EngineError;
+use rocksdb::{ColumnFamily, DB, FlushOptions};
+
+use super::errors::write_error;
+use crate::storage_engine::Table;
+
+pub(super) const ENTRIES: &str = "default";
+pub(super) const VALUES: &str = "values";
+pub(super) const EXPIRY: &str = "expiry";
+pub(super) const REQUESTS: &str = "requests";
+pub(super) const META: &str = "meta";
+pub(super) const COLUMN_FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, REQUESTS, META];
+
+/// The property with the size of all files of large values.
+pub(super) const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";
+
+/// One of five things, in the order of [`FAMILIES`].
+pub(super) const fn select_for_table<T: Copy>(
+    table: Table,
+    [entries, values, expiry, requests, meta]: [T; 5],
+) -> T {
+    match table {
+        Table::Entries => entries,
+        Table::Values => values,
+        Table::Expiry => expiry,
+        Table::Requests => requests,
+        Table::Meta => meta,
+    }
+}
+
+pub(super) fn column_family<'a>(
+    db: &'a DB,
+    name: &'static str,
+) -> Result<&'a ColumnFamily, EngineError> {
+    db.cf_handle(name)
+        .ok_or_else(|| EngineError::Corrupt(format!("the column family {name} is missing")))
+}
+
+pub(super) fn column_families(db: &DB) -> Result<[&ColumnFamily; 5], EngineError> {
+    let [entries, values, expiry, requests, meta] =
+        COLUMN_FAMILIES.map(|name| column_family(db, name));
+    Ok([entries?, values?, expiry?, requests?, meta?])
+}
+
+/// Flushes all families at once: files that hold a part of a write would never be whole again.
+pub(super) fn flush(db: &DB, wait: bool) -> Result<(), EngineError> {
+    let mut options = FlushOptions::default();
+    options.set_wait(wait);
+    db.flush_cfs_opt(&column_families(db)?.each_ref(), &options).map_err(write_error)
+}
+
+/// A numeric property of a column family; 0 where RocksDB gives none.
+pub(super) fn property(db: &DB, column_family: &str, name: &str) -> u64 {
+    db.cf_handle(column_family)
+        .and_then(|column_family| db.property_int_value_cf(column_family, name).ok()?)
+        .unwrap_or_default()
+}
+
+pub(super) fn property_sum(db: &DB, name: &str) -> u64 {
+    COLUMN_FAMILIES.iter().map(|column_family| property(db, column_family, name)).sum()
+}

@@ -1,0 +1,83 @@
+//! Failures of RocksDB's background work: once a flush or a compaction has failed, RocksDB refuses every write and goes on reading.
+
+use std::{fmt::Display, sync::OnceLock};
+
+use kvstore_storage::EngineError;
+use rocksdb::Error;
+
+use super::errors::disk_full_reason;
+
+/// Errors of the system that pass and tell nothing of the data, beside those of a full disk.
+const TRANSIENT_ERRORS: [&str; 5] = [
+    "Too many open files",
+    "Cannot allocate memory",
+    "Read-only file system",
+    "File too large",
+    "Permission denied",
+];
+
+/// What was found damaged, once something was: from then on nothing is written.
+#[derive(Default)]
+pub(crate) struct CorruptionState(OnceLock<String>);
+
+impl CorruptionState {
+    /// What is damaged, in a few words.
+    pub(crate) fn description(&self) -> Option<&str> {
+        self.0.get().map(String::as_str)
+    }
+
+    /// Notes what RocksDB found damaged, and logs it.
+    pub(crate) fn record(&self, error: &impl Display) {
+        let error = error.to_string();
+        let description = data_file_in_error(&error)
+            .map_or_else(|| "the data".to_owned(), |file| format!("the table {file}"));
+        if self.0.set(description).is_ok() {
+            tracing::error!(
+                error,
+                "damage was found in the stored data, which is only read from now on"
+            );
+        }
+    }
+
+    /// What RocksDB says of a write that it does not take.
+    pub(crate) fn write_error(&self, error: &Error) -> EngineError {
+        let text = error.to_string();
+        if let Some(reason) = disk_full_reason(&text)
+            .or_else(|| TRANSIENT_ERRORS.into_iter().find(|reason| text.contains(reason)))
+        {
+            return EngineError::NoSpace(reason.to_owned());
+        }
+        self.record(error);
+        EngineError::Corrupt(text)
+    }
+}
+
+/// The name of the file with data that an error speaks of.
+pub(crate) fn data_file_in_error(error: &str) -> Option<&str> {
+    [".sst", ".blob"].iter().find_map(|extension| {
+        let (before, _) = error.split_once(extension)?;
+        let start = before.rfind(|letter: char| !letter.is_ascii_digit()).map_or(0, |at| at + 1);
+        error.get(start..before.len() + extension.len())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extracts_data_file_name_from_error() {
+        let flipped = "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in /data/db-000001/000012.sst offset 0 size 4046";
+        assert_eq!(data_file_in_error(flipped), Some("000012.sst"));
+        assert_eq!(
+            data_file_in_error("Corruption: checksum mismatch in /data/db-000001/000014.blob"),
+            Some("000014.blob")
+        );
+        assert_eq!(
+            data_file_in_error(
+                "IO error: While fdatasync: /data/db-000001/MANIFEST-000005: Input/output error"
+            ),
+            None
+        );
+    }
+}

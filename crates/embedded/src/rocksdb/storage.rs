@@ -1,0 +1,290 @@
+//! `RocksStorage`: the tables as column families of RocksDB, without RocksDB's own log. All
+//! families are flushed together.
+
+use std::{ops::ControlFlow, path::Path, sync::Arc};
+
+use kvstore_storage::{EngineError, MemoryPlan, OpenError};
+use rocksdb::{
+    DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch,
+    checkpoint::Checkpoint,
+};
+
+use super::{
+    backpressure::{self, CompactionDebt},
+    column_families::{
+        self, BLOB_BYTES, COLUMN_FAMILIES, ENTRIES, VALUES, column_families, column_family,
+        property, property_sum, select_for_table,
+    },
+    corruption::{CorruptionState, data_file_in_error},
+    errors::{is_corruption, open_error, read_error, write_error},
+    files::{check_blob_files, check_manifest_exists, contains_data_files},
+    format_1,
+    options::{SharedResources, SstFileOptions, without_wal},
+    stats,
+};
+use crate::{
+    config::EmbeddedConfig,
+    data_dir::{data_directory::DataDirectory, identity::DirectoryOwner, open_errors::file_error},
+    durable::DurableEngine,
+    engine::EngineStats,
+    limits::SCAN_CACHED_RECORDS_MAX,
+    storage_engine::{ReadMode, Span, StorageEngine, Table},
+    write_back::write_set::WriteSet,
+};
+
+/// The engine that is served.
+pub type RocksEngine = DurableEngine<RocksStorage>;
+
+pub struct RocksStorage {
+    pub(super) db: DB,
+    resources: Arc<SharedResources>,
+    corruption: CorruptionState,
+    owner: DirectoryOwner,
+    compaction_debt: CompactionDebt,
+}
+
+impl RocksStorage {
+    /// A single node goes on writing beside a block that can't be read. A member of a cluster leaves that to nodes that are whole.
+    fn read_error(&self, error: Error) -> EngineError {
+        if self.owner == DirectoryOwner::Cluster && is_corruption(&error) {
+            self.corruption.record(&error);
+        }
+        read_error(error)
+    }
+}
+
+impl StorageEngine for RocksStorage {
+    type Snapshot<'a> = Snapshot<'a>;
+    type Value<'a> = DBPinnableSlice<'a>;
+
+    fn open(
+        path: &Path,
+        directory: &DataDirectory,
+        config: &EmbeddedConfig,
+        predecessor: Option<&Self>,
+    ) -> Result<Self, OpenError> {
+        if predecessor.is_some()
+            || !directory.is_new()
+            || contains_data_files(path).map_err(|error| file_error(path.display(), &error))?
+        {
+            check_manifest_exists(path)?;
+        }
+        let resources = match predecessor {
+            Some(predecessor) => Arc::clone(&predecessor.resources),
+            None => Arc::new(
+                SharedResources::new(config.memory, SstFileOptions::detect(directory.root()))
+                    .map_err(open_error)?,
+            ),
+        };
+        // Clusters and archives came after format 1.
+        let may_have_format_1 =
+            directory.owner() == DirectoryOwner::Standalone && !directory.is_restoring();
+        if may_have_format_1 {
+            format_1::prepare(path, directory, &resources)?;
+        }
+        let corruption = CorruptionState::default();
+        let db = open_db(path, &resources, &corruption)?;
+        if may_have_format_1 {
+            format_1::convert(&db, path, directory, &resources, &corruption)?;
+        }
+        Ok(Self {
+            db,
+            resources,
+            corruption,
+            owner: directory.owner(),
+            compaction_debt: CompactionDebt::default(),
+        })
+    }
+
+    fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
+        check_manifest_exists(path)?;
+        let resources = Arc::new(
+            SharedResources::new(MemoryPlan::from_mb(memory_mb), SstFileOptions::default())
+                .map_err(open_error)?,
+        );
+        let db = DB::open_cf_descriptors_read_only(
+            &resources.options,
+            path,
+            resources.column_family_descriptors(),
+            false,
+        )
+        .map_err(open_error)?;
+        Ok(Self {
+            db,
+            resources,
+            corruption: CorruptionState::default(),
+            owner: DirectoryOwner::Standalone,
+            compaction_debt: CompactionDebt::default(),
+        })
+    }
+
+    fn snapshot(&self) -> Snapshot<'_> {
+        self.db.snapshot()
+    }
+
+    fn get(
+        &self,
+        table: Table,
+        key: &[u8],
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+        self.db
+            .get_pinned_cf_opt(
+                column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
+                key,
+                &read_options(snapshot, mode),
+            )
+            .map_err(|error| self.read_error(error))
+    }
+
+    fn scan<B>(
+        &self,
+        table: Table,
+        span: Span,
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
+    ) -> Result<Option<B>, EngineError> {
+        if span.is_empty() {
+            return Ok(None);
+        }
+        let Span { lower, upper, reverse } = span;
+        let mut options = read_options(snapshot, mode);
+        options.set_iterate_lower_bound(lower);
+        if let Some(upper) = upper {
+            options.set_iterate_upper_bound(upper);
+        }
+        let mut cursor = self.db.raw_iterator_cf_opt(
+            column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
+            options,
+        );
+        if reverse {
+            cursor.seek_to_last()
+        } else {
+            cursor.seek_to_first()
+        }
+        while let Some((key, value)) = cursor.item() {
+            if let ControlFlow::Break(found) = visit(key, value)? {
+                return Ok(Some(found));
+            }
+            if reverse { cursor.prev() } else { cursor.next() }
+        }
+        // The end of the span, or a failed read.
+        cursor.status().map(|()| None).map_err(|error| self.read_error(error))
+    }
+
+    fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
+        let (families, mut batch) =
+            (column_families(&self.db)?, WriteBatch::with_capacity_bytes(changes.bytes()));
+        changes.for_each_row(|table, key, value| match value {
+            Some(value) => batch.put_cf(select_for_table(table, families), key, value),
+            None => batch.delete_cf(select_for_table(table, families), key),
+        });
+        self.compaction_debt.add(batch.size_in_bytes() as u64);
+        self.db
+            .write_opt(batch, &without_wal())
+            .map_err(|error| self.corruption.write_error(&error))
+    }
+
+    fn flush(&self, wait: bool) -> Result<(), EngineError> {
+        column_families::flush(&self.db, wait)
+    }
+
+    fn get_flushed(
+        &self,
+        table: Table,
+        key: &[u8],
+    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Persisted);
+        self.db
+            .get_pinned_cf_opt(
+                column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
+                key,
+                &options,
+            )
+            .map_err(|error| self.read_error(error))
+    }
+
+    fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
+            .map_err(write_error)
+    }
+
+    fn used_bytes(&self) -> u64 {
+        property_sum(&self.db, "rocksdb.total-sst-files-size")
+            + property(&self.db, VALUES, BLOB_BYTES)
+    }
+
+    fn wait_for_capacity(&self) {
+        if self.corruption.description().is_none() {
+            backpressure::wait_for_capacity(&self.resources.write_buffers, &self.db);
+            self.compaction_debt.wait(&self.db);
+        }
+    }
+
+    fn corruption(&self) -> Option<&str> {
+        self.corruption.description()
+    }
+
+    fn record_corruption(&self, error: &str) {
+        self.corruption.record(&error);
+    }
+
+    fn stats(&self) -> EngineStats {
+        stats::collect(&self.db, &self.resources, self.compaction_debt.waited_us())
+    }
+}
+
+fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    match mode {
+        ReadMode::MemoryOnly => {
+            options.set_read_tier(ReadTier::BlockCache);
+            // Tombstones take time too.
+            options.set_max_skippable_internal_keys(SCAN_CACHED_RECORDS_MAX as u64);
+        }
+        ReadMode::Cached => {}
+        ReadMode::Uncached => options.fill_cache(false),
+    }
+    if let Some(snapshot) = snapshot {
+        options.set_snapshot(snapshot);
+    }
+    options
+}
+
+/// Opens a database; one with a damaged table so that all others can be read.
+fn open_db(
+    path: &Path,
+    resources: &SharedResources,
+    corruption: &CorruptionState,
+) -> Result<DB, OpenError> {
+    let db = match DB::open_cf_descriptors(
+        &resources.options,
+        path,
+        resources.column_family_descriptors(),
+    ) {
+        Err(error)
+            if error.kind() == ErrorKind::Corruption
+                && data_file_in_error(error.as_ref()).is_some() =>
+        {
+            corruption.record(&error);
+            DB::open_cf_descriptors(
+                &resources.lenient(),
+                path,
+                resources.column_family_descriptors(),
+            )
+        }
+        opened => opened,
+    }
+    .map_err(open_error)?;
+    check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
+    if let Some(entries) = db.cf_handle(ENTRIES) {
+        // Tombstones in memory slow pages down until they are flushed, and compacted away.
+        db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")])
+            .map_err(open_error)?;
+    }
+    Ok(db)
+}

@@ -1,0 +1,360 @@
+//! The layout of data in the tables: their keys, and the records with their format bytes. It is the same for every engine.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `entries` | the key | an entry's record |
+//! | `values` | key, 0, revision | a value too large to lie in its record |
+//! | `expiry` | expiry time, revision, key | where the value lies |
+//! | `requests` | `k` + idempotency key; `q` + stamp + idempotency key | a request's record; the bytes that both take |
+//! | `meta` | a name | the position with the last record of the log; the clock's and the cluster's state |
+//!
+//! Numbers in keys are big-endian, so that byte order is their order. Keys hold no zero byte, so `key, 0` is no prefix of another.
+
+use kvstore_storage::Position;
+use kvstore_types::{
+    DecodeError, Header, Key, MediaType, Revision, Timestamp, Value,
+    encoding::{Reader as _, Writer as _},
+};
+
+use crate::log::{commit_record::is_out_of_line, wal::RecordId};
+
+/// The tables of a database. What they hold is not the engine's concern.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Table {
+    /// Read by key, and scanned in both directions. Values have 4 KiB or so at most.
+    Entries,
+    /// Read by key. Values may have many MiB.
+    Values,
+    /// Scanned from the front, and deleted there.
+    Expiry,
+    /// Read by key, mostly one that is absent, and scanned.
+    Requests,
+    /// A few small rows, one of which changes with each write.
+    Meta,
+}
+
+/// The key in `meta` under which the position lies.
+pub(crate) const POSITION_KEY: &[u8] = b"position";
+/// What precedes all other names in `meta`.
+pub(crate) const META_PREFIX: &str = "group:";
+
+const RECORD_FORMAT: u8 = 1;
+/// The same with a media type behind the header: its length in a byte, and its text.
+const TYPED_RECORD_FORMAT: u8 = 2;
+const POSITION_FORMAT: u8 = 2;
+/// Three numbers of eight bytes each, and no record of the log.
+const FIRST_POSITION_FORMAT: u8 = 1;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Placement {
+    Inline = 0,
+    OutOfLine = 1,
+}
+
+impl Placement {
+    pub(crate) const fn of(value_len: u64) -> Self {
+        if is_out_of_line(value_len) { Self::OutOfLine } else { Self::Inline }
+    }
+}
+
+/// An entry's record, decoded. The value borrows from the stored bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EntryRecord<'a> {
+    pub(crate) header: Header,
+    media_type: Option<&'a str>,
+    /// The value, if it lies in the record.
+    pub(crate) inline: Option<&'a [u8]>,
+}
+
+impl<'a> EntryRecord<'a> {
+    pub(crate) fn encode(header: &Header, value: &Value, out: &mut Vec<u8>) {
+        let (bytes, media_type) = (&value.bytes, &value.media_type);
+        let placement = Placement::of(header.value_len);
+        out.clear();
+        out.extend_from_slice(&[
+            if media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT },
+            placement as u8,
+        ]);
+        header.encode(out);
+        if let Some(media_type) = media_type {
+            // It has at most 255 characters of a byte each.
+            out.push(media_type.as_str().len() as u8);
+            out.extend_from_slice(media_type.as_str().as_bytes());
+        }
+        if placement == Placement::Inline {
+            out.extend_from_slice(bytes);
+        }
+    }
+
+    /// What the value is, if it has a type.
+    pub(crate) fn media_type(&self) -> Option<MediaType> {
+        self.media_type.and_then(|text| MediaType::new(text).ok())
+    }
+
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let (format, placement, mut rest) = match bytes {
+            [format, placement, rest @ ..] => (*format, *placement, rest),
+            _ => return Err(DecodeError::Truncated),
+        };
+        let header = match format {
+            RECORD_FORMAT | TYPED_RECORD_FORMAT => Header::decode(&mut rest)?,
+            _ => return Err(DecodeError::UnknownFormat(format)),
+        };
+        let media_type =
+            if format == TYPED_RECORD_FORMAT { Some(take_media_type(&mut rest)?) } else { None };
+        let inline = match placement {
+            0 if rest.len() as u64 == header.value_len => Some(rest),
+            0 if (rest.len() as u64) < header.value_len => return Err(DecodeError::Truncated),
+            1 if rest.is_empty() => None,
+            0 | 1 => return Err(DecodeError::TrailingBytes),
+            _ => return Err(DecodeError::OutOfRange),
+        };
+        Ok(Self { header, media_type, inline })
+    }
+}
+
+fn take_media_type<'a>(rest: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
+    let (length, after) = rest.split_first().ok_or(DecodeError::Truncated)?;
+    let (text, after) =
+        after.split_at_checked(usize::from(*length)).ok_or(DecodeError::Truncated)?;
+    *rest = after;
+    std::str::from_utf8(text).map_err(|_| DecodeError::OutOfRange)
+}
+
+/// Before the key of a request's record.
+pub(crate) const RECORD_PREFIX: u8 = b'k';
+/// Before its place in the queue by age.
+pub(crate) const QUEUE_PREFIX: u8 = b'q';
+
+pub(crate) fn meta_key(name: &str) -> Vec<u8> {
+    [META_PREFIX, name].concat().into_bytes()
+}
+
+/// The first key after this one.
+pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+pub(crate) fn record_key(key: &str) -> Vec<u8> {
+    [&[RECORD_PREFIX], key.as_bytes()].concat()
+}
+
+pub(crate) fn queue_key(stamp: Timestamp, key: &str) -> Vec<u8> {
+    [&[QUEUE_PREFIX], &stamp.as_micros().to_be_bytes()[..], key.as_bytes()].concat()
+}
+
+/// The stamp and the idempotency key of an entry in the queue, less its first byte.
+pub(crate) fn parse_queue_key(rest: &[u8]) -> Option<(Timestamp, &str)> {
+    let (stamp, key) = rest.split_first_chunk::<8>()?;
+    Some((Timestamp::from_micros(i64::from_be_bytes(*stamp)), std::str::from_utf8(key).ok()?))
+}
+
+/// The key of a value that lies apart.
+pub(crate) fn value_key(key: &Key, revision: Revision) -> Vec<u8> {
+    [key.as_bytes(), &[0], &revision.0.to_be_bytes()].concat()
+}
+
+/// The key and the revision of a value that lies apart.
+pub(crate) fn parse_value_key(bytes: &[u8]) -> Result<(Key, Revision), DecodeError> {
+    let (rest, revision) = bytes.split_last_chunk::<8>().ok_or(DecodeError::Truncated)?;
+    let key = rest.strip_suffix(&[0]).ok_or(DecodeError::OutOfRange)?;
+    let key = Key::from_stored(key).map_err(|_| DecodeError::OutOfRange)?;
+    Ok((key, Revision(u64::from_be_bytes(*revision))))
+}
+
+/// The key of an entry in the index by expiry.
+pub(crate) fn expiry_key(key: &Key, revision: Revision, expires_at: Timestamp) -> Vec<u8> {
+    [&expires_at.as_micros().to_be_bytes(), &revision.0.to_be_bytes(), key.as_bytes()].concat()
+}
+
+/// The bound in that index between what has expired at this time and what has not.
+pub(crate) fn first_expiry_key_after(time: Timestamp) -> Vec<u8> {
+    time.next().as_micros().to_be_bytes().to_vec()
+}
+
+/// The expiry time, revision and key of an entry in the index by expiry.
+pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key), DecodeError> {
+    let (time, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
+    let (revision, key) = rest.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
+    let key = Key::from_stored(key).map_err(|_| DecodeError::OutOfRange)?;
+    Ok((
+        Timestamp::from_micros(i64::from_be_bytes(*time)),
+        Revision(u64::from_be_bytes(*revision)),
+        key,
+    ))
+}
+
+/// What the index by expiry tells of an entry.
+pub(crate) const fn encode_expiry(placement: Placement) -> [u8; 1] {
+    [placement as u8]
+}
+
+pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<Placement, DecodeError> {
+    match bytes {
+        [] => Err(DecodeError::Truncated),
+        [0] => Ok(Placement::Inline),
+        [1] => Ok(Placement::OutOfLine),
+        _ => Err(DecodeError::OutOfRange),
+    }
+}
+
+/// How far a state has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Tip {
+    pub(crate) position: Position,
+    /// The last record of the log that was applied.
+    pub(crate) record: RecordId,
+    pub(crate) request_bytes: u64,
+}
+
+impl Tip {
+    pub(crate) fn is_format_1(stored: &[u8]) -> bool {
+        stored.first() == Some(&FIRST_POSITION_FORMAT)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![POSITION_FORMAT];
+        out.put_varint(self.position.revision.0);
+        out.put_time(self.position.stamp);
+        out.put_varint(self.record.number);
+        out.put_varint(self.record.incarnation);
+        out.put_varint(self.request_bytes);
+        out
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, DecodeError> {
+        let bytes = &mut bytes;
+        let tip = match bytes.take_u8()? {
+            FIRST_POSITION_FORMAT => Self {
+                position: Position {
+                    revision: Revision(u64::from_le_bytes(bytes.take_array()?)),
+                    stamp: bytes.take_time()?,
+                },
+                record: RecordId::default(),
+                request_bytes: u64::from_le_bytes(bytes.take_array()?),
+            },
+            POSITION_FORMAT => Self {
+                position: Position {
+                    revision: Revision(bytes.take_varint()?),
+                    stamp: bytes.take_time()?,
+                },
+                record: RecordId {
+                    number: bytes.take_varint()?,
+                    incarnation: bytes.take_varint()?,
+                },
+                request_bytes: bytes.take_varint()?,
+            },
+            format => return Err(DecodeError::UnknownFormat(format)),
+        };
+        if bytes.is_empty() { Ok(tip) } else { Err(DecodeError::TrailingBytes) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::commit_record::INLINE_BYTES_MAX;
+
+    fn header(value_len: u64) -> Header {
+        Header {
+            version: 3,
+            revision: Revision(300),
+            created_at: Timestamp::from_micros(1),
+            updated_at: Timestamp::from_micros(2),
+            expires_at: Some(Timestamp::from_micros(3)),
+            value_len,
+        }
+    }
+
+    /// Bytes as they were written once: they must stay readable.
+    #[test]
+    fn original_record_format_is_stable() {
+        let stored = [
+            1, 0, 3, 0xac, 2, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0,
+            0, 2, b'h', b'i',
+        ];
+        let mut written = Vec::new();
+        EntryRecord::encode(&header(2), &"hi".into(), &mut written);
+        assert_eq!(written, stored);
+        assert_eq!(
+            EntryRecord::decode(&stored),
+            Ok(EntryRecord { header: header(2), media_type: None, inline: Some(b"hi") })
+        );
+    }
+
+    #[test]
+    fn media_type_follows_the_header() {
+        let value = Value::from_stored("hi".into(), MediaType::new("a/b").ok());
+        let mut written = Vec::new();
+        EntryRecord::encode(&header(2), &value, &mut written);
+        assert!(written.starts_with(&[2, 0]) && written.ends_with(b"\x03a/bhi"), "{written:?}");
+        assert_eq!(
+            EntryRecord::decode(&written).map(|record| record.media_type()),
+            Ok(value.media_type.clone())
+        );
+        for end in 0..written.len() {
+            assert!(
+                EntryRecord::decode(&written[..end]).is_err(),
+                "a record cut to {end} bytes was read"
+            );
+        }
+    }
+
+    #[test]
+    fn large_value_is_stored_out_of_line() {
+        let value = Value::from(vec![7; INLINE_BYTES_MAX as usize + 1]);
+        let header = header(value.len() as u64);
+        let mut written = Vec::new();
+        EntryRecord::encode(&header, &value, &mut written);
+        assert_eq!(
+            EntryRecord::decode(&written),
+            Ok(EntryRecord { header, media_type: None, inline: None })
+        );
+    }
+
+    #[test]
+    fn corrupt_records_are_rejected() {
+        let mut written = Vec::new();
+        EntryRecord::encode(&header(2), &"hi".into(), &mut written);
+        for end in 0..written.len() {
+            assert!(
+                EntryRecord::decode(&written[..end]).is_err(),
+                "a record cut to {end} bytes was read"
+            );
+        }
+        written[0] = 9;
+        assert_eq!(EntryRecord::decode(&written), Err(DecodeError::UnknownFormat(9)));
+        assert_eq!(Tip::decode(&[9]), Err(DecodeError::UnknownFormat(9)));
+    }
+
+    #[test]
+    fn format_1_position_is_decoded() {
+        let stored = [1, 7, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
+        let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
+        assert_eq!(
+            Tip::decode(&stored),
+            Ok(Tip { position, record: RecordId::default(), request_bytes: 9 })
+        );
+        assert_eq!(Tip::decode(&stored[..24]), Err(DecodeError::Truncated));
+        assert_eq!(Tip::decode(&[&stored[..], &[0]].concat()), Err(DecodeError::TrailingBytes));
+    }
+
+    #[test]
+    fn positions_and_expiry_keys_round_trip() {
+        let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
+        let tip = Tip {
+            position,
+            record: RecordId { number: 9, incarnation: u64::MAX },
+            request_bytes: 10,
+        };
+        assert_eq!(Tip::decode(&tip.encode()), Ok(tip));
+        let key = Key::new("k").expect("a key");
+        let stored = expiry_key(&key, Revision(5), Timestamp::from_micros(6));
+        assert_eq!(parse_value_key(&value_key(&key, Revision(5))), Ok((key.clone(), Revision(5))));
+        assert_eq!(parse_expiry_key(&stored), Ok((Timestamp::from_micros(6), Revision(5), key)));
+        for placement in [Placement::Inline, Placement::OutOfLine] {
+            assert_eq!(decode_expiry(&encode_expiry(placement)), Ok(placement));
+        }
+        assert_eq!(decode_expiry(&[2]), Err(DecodeError::OutOfRange));
+    }
+}

@@ -1,0 +1,381 @@
+//! Damage outside the log: files that are missing or hold wrong bytes are refused or reported, never passed over.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use kvstore_conformance::{
+    EAGER_RECLAIM_INTERVAL, START,
+    data_dirs::{config, copy_dir},
+};
+use kvstore_embedded::open_embedded;
+use kvstore_storage::{ManualClock, OpenError, Store, StoreError, StoreState};
+use kvstore_types::{Condition, Consistency, Entry, Item, Key, Mutation, Projection, WriteBatch};
+use tempfile::TempDir;
+
+const KEYS: usize = 2_000;
+
+fn key(number: usize) -> Key {
+    Key::new(&format!("key-{number:05}")).expect("a key")
+}
+
+/// The first one is large, and lies in a file of its own kind.
+fn value(number: usize) -> Vec<u8> {
+    format!("value of {number}: ").into_bytes().repeat(if number == 0 { 10_000 } else { 10 })
+}
+
+fn open(dir: &Path) -> Result<Arc<dyn Store>, OpenError> {
+    open_embedded(&config(dir, None), Arc::new(ManualClock::at(START)))
+}
+
+/// A closed data directory: its entries lie in table files.
+async fn populated_dir() -> TempDir {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(dir.path()).expect("a new store");
+    let items = (0..KEYS).map(|number| {
+        let mutation = Mutation::Put { value: value(number).into(), ttl: None };
+        Item { key: key(number), mutation, condition: Some(Condition::Absent) }
+    });
+    let batch = WriteBatch::new(items.collect(), None).expect("a batch");
+    store.write(Arc::new(batch)).await.expect("stored");
+    store.shutdown().await.expect("flushed");
+    dir
+}
+
+fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for file in fs::read_dir(dir.join("db-000001")).expect("the database") {
+        let path = file.expect("a file").path();
+        if path.file_name().and_then(|name| name.to_str()).is_some_and(&matches) {
+            found.push(path);
+        }
+    }
+    assert!(!found.is_empty(), "no such file in {}", dir.display());
+    found
+}
+
+async fn read(store: &Arc<dyn Store>, number: usize) -> Result<Option<Entry>, StoreError> {
+    store.read(&key(number), Projection::Full, Consistency::Linearizable).await
+}
+
+#[tokio::test]
+async fn flipped_byte_is_reported_and_never_returns_wrong_data() {
+    let dir = populated_dir().await;
+    // The largest table holds the entries.
+    let sst_file = &largest_sst_file(dir.path());
+    let intact = fs::read(sst_file).expect("readable");
+    let (mut rejected, mut reported) = (0, 0);
+    for offset in (0..intact.len()).step_by(intact.len() / 24) {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 0x10;
+        fs::write(sst_file, &bytes).expect("writable");
+        let store = match open(dir.path()) {
+            Err(OpenError::Corrupt(_)) => {
+                rejected += 1;
+                continue;
+            }
+            other => other.expect("opens, or is refused as damaged"),
+        };
+        for number in (0..KEYS).step_by(7) {
+            match read(&store, number).await {
+                Ok(entry) => {
+                    let found = entry.unwrap_or_else(|| {
+                        panic!("key {number} is gone with byte {offset} flipped")
+                    });
+                    assert_eq!(
+                        found.value.as_deref(),
+                        Some(&value(number)[..]),
+                        "key {number} with byte {offset} flipped"
+                    );
+                }
+                Err(StoreError::Corrupt(_)) => reported += 1,
+                Err(other) => panic!("key {number} with byte {offset} flipped: {other}"),
+            }
+        }
+        // A compaction may have met the damage too, which ends writes.
+        let _ = store.shutdown().await;
+    }
+    assert!(rejected + reported > 0, "no flipped byte was met");
+}
+
+#[tokio::test]
+async fn missing_sst_or_blob_files_fail_startup() {
+    for kind in [".sst", ".blob"] {
+        let dir = populated_dir().await;
+        for file in files(dir.path(), |name| name.ends_with(kind)) {
+            fs::remove_file(file).expect("removable");
+        }
+        let rejected = open(dir.path()).err().expect("refused");
+        assert!(matches!(rejected, OpenError::Corrupt(_)), "{rejected}");
+    }
+}
+
+/// Merging takes a block of each table into memory, and a value in a table is in one block: 33 of 16 MiB took half a gigabyte.
+#[tokio::test]
+async fn large_values_are_stored_in_blob_files() {
+    let dir = populated_dir().await;
+    let size = |kind: &str| -> u64 {
+        let files = files(dir.path(), |name| name.ends_with(kind));
+        files.iter().map(|file| file.metadata().expect("a size").len()).sum()
+    };
+    // It can be compressed.
+    assert!(
+        size(".blob") > 400 && size(".sst") < value(0).len() as u64,
+        "{} and {} bytes",
+        size(".blob"),
+        size(".sst")
+    );
+}
+
+/// RocksDB makes a new database where it finds none; a store that was there must not come back empty.
+#[tokio::test]
+async fn missing_database_is_not_mistaken_for_a_new_one() {
+    let dir = populated_dir().await;
+    fs::remove_file(dir.path().join("db-000001/CURRENT")).expect("removable");
+    let rejected = open(dir.path()).err().expect("refused");
+    assert!(matches!(rejected, OpenError::Corrupt(_)), "{rejected}");
+    assert!(
+        !files(dir.path(), |name| name.ends_with(".sst")).is_empty(),
+        "the tables are left as they were"
+    );
+    fs::remove_dir_all(dir.path().join("db-000001")).expect("removable");
+    let rejected = open(dir.path()).err().expect("refused");
+    assert!(matches!(rejected, OpenError::Corrupt(_)), "{rejected}");
+}
+
+/// Writes these keys, each with its value.
+async fn write(
+    store: &Arc<dyn Store>,
+    numbers: impl Iterator<Item = usize>,
+) -> Result<(), StoreError> {
+    let put = |number| Item {
+        key: key(number),
+        mutation: Mutation::Put { value: value(number).into(), ttl: None },
+        condition: None,
+    };
+    let batch = WriteBatch::new(numbers.map(put).collect(), None).expect("a batch");
+    store.write(Arc::new(batch)).await.map(drop)
+}
+
+fn largest_sst_file(dir: &Path) -> PathBuf {
+    let sst_files = files(dir, |name| name.ends_with(".sst"));
+    sst_files
+        .into_iter()
+        .max_by_key(|path| fs::metadata(path).map_or(0, |data| data.len()))
+        .expect("a table")
+}
+
+fn flip_a_bit(file: &Path, offset: impl FnOnce(usize) -> usize) {
+    let mut bytes = fs::read(file).expect("readable");
+    let offset = offset(bytes.len());
+    *bytes.get_mut(offset).expect("a place in the file") ^= 0x10;
+    fs::write(file, bytes).expect("writable");
+}
+
+/// Reads every key: what comes is right. Says how many came, and how many were reported as damaged.
+async fn read_all(store: &Arc<dyn Store>) -> (usize, usize) {
+    let (mut intact, mut corrupt) = (0, 0);
+    for number in 0..KEYS {
+        match read(store, number).await {
+            Ok(entry) => {
+                assert_eq!(
+                    entry.and_then(|entry| entry.value).as_deref(),
+                    Some(&value(number)[..]),
+                    "key {number}"
+                );
+                intact += 1;
+            }
+            Err(error) => {
+                assert!(matches!(error, StoreError::Corrupt(_)), "key {number}: {error}");
+                corrupt += 1;
+            }
+        }
+    }
+    (intact, corrupt)
+}
+
+/// One flipped bit in one table ended the service in a loop: compaction met it, the next write failed, and the process exited.
+#[tokio::test]
+async fn corruption_found_by_compaction_makes_store_read_only() {
+    let dir = populated_dir().await;
+    let sst_file = largest_sst_file(dir.path());
+    flip_a_bit(&sst_file, |length| length / 4);
+    // Four tables that overlap are merged.
+    for _ in 0..3 {
+        let store =
+            open(dir.path()).expect("damage that nobody has met yet is no reason not to start");
+        write(&store, [0, KEYS - 1].into_iter()).await.expect("written");
+        // The last of them may meet the damage, and leaves what it can't flush in the log.
+        let _ = store.shutdown().await;
+    }
+    for start in ["the first", "the second"] {
+        let store = open_embedded(
+            &config(dir.path(), EAGER_RECLAIM_INTERVAL),
+            Arc::new(ManualClock::at(START)),
+        )
+        .expect("it starts");
+        let found = async {
+            while store.status().state != StoreState::Corrupt {
+                kvstore_testkit::pause().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), found)
+            .await
+            .expect("compaction finds the damage, and the store tells it");
+        let problem = store.status().problem.expect("it says what is wrong");
+        assert!(
+            problem.contains(sst_file.file_name().and_then(|name| name.to_str()).expect("a name")),
+            "{problem}"
+        );
+        let rejected = write(&store, 0..1).await.expect_err("nothing is written any more");
+        assert!(rejected.is_not_applied(), "{rejected}");
+        let (intact, corrupt) = read_all(&store).await;
+        assert!(
+            corrupt > 0 && intact > KEYS / 2,
+            "{start} start: {intact} sound, {corrupt} damaged"
+        );
+    }
+}
+
+/// Tables are opened at the start: one that could not be kept the store from starting at all.
+#[tokio::test]
+async fn unopenable_sst_file_affects_only_reads_of_its_keys() {
+    let dir = populated_dir().await;
+    let sst_file = largest_sst_file(dir.path());
+    let store = open(dir.path()).expect("it starts");
+    // Behind all keys of the first table.
+    write(&store, KEYS..KEYS + 10).await.expect("written");
+    store.shutdown().await.expect("flushed");
+    drop(store);
+    flip_a_bit(&sst_file, |length| length - 1);
+    let store = open(dir.path()).expect("it starts");
+    assert_eq!(store.status().state, StoreState::Corrupt);
+    assert_eq!(read_all(&store).await, (0, KEYS));
+    for number in KEYS..KEYS + 10 {
+        assert_eq!(
+            read(&store, number).await.expect("readable").and_then(|entry| entry.value).as_deref(),
+            Some(&value(number)[..])
+        );
+    }
+    assert!(write(&store, 0..1).await.expect_err("nothing is written").is_not_applied());
+}
+
+/// All that lies below a directory, with what it holds.
+fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut found = Vec::new();
+    for path in fs::read_dir(dir).expect("a directory").map(|file| file.expect("a file").path()) {
+        if path.is_dir() {
+            found.extend(contents(&path));
+        } else {
+            found.push((path.clone(), fs::read(&path).expect("readable")));
+        }
+    }
+    found.sort();
+    found
+}
+
+async fn assert_contains_all_data(dir: &Path, case: &str) {
+    let store = open(dir).map_err(|error| format!("{case}: {error}")).expect("it opens");
+    for number in (0..KEYS).step_by(97) {
+        let entry = read(&store, number).await;
+        assert!(entry.as_ref().is_ok_and(Option::is_some), "{case}, key {number}: {entry:?}");
+    }
+    store.shutdown().await.expect("nothing was written");
+}
+
+/// An empty `CURRENT` named no database, so a start took the one that was there for a leftover and removed it.
+#[tokio::test]
+async fn invalid_current_file_never_causes_database_deletion() {
+    let dir = populated_dir().await;
+    let current = dir.path().join("CURRENT");
+    let before = contents(&dir.path().join("db-000001"));
+    for text in ["", "\n", "\0\0\0\0", "db-00", "../elsewhere", "db-000002\n"] {
+        fs::write(&current, text).expect("writable");
+        let rejected = open(dir.path()).err().unwrap_or_else(|| panic!("{text:?} was taken"));
+        assert!(
+            matches!(rejected, OpenError::Incomplete(_) | OpenError::Corrupt(_)),
+            "{text:?}: {rejected}"
+        );
+        assert_eq!(
+            contents(&dir.path().join("db-000001")),
+            before,
+            "{text:?} changed the database"
+        );
+    }
+    // What it advises helps.
+    fs::write(&current, "").expect("writable");
+    let advice = open(dir.path()).err().expect("refused").to_string();
+    assert!(advice.contains(&format!("echo db-000001 >'{}'", current.display())), "{advice}");
+    fs::write(&current, "db-000001\n").expect("writable");
+    assert_contains_all_data(dir.path(), "the name written by hand").await;
+    // Without the file, the first database is the one that a first start made.
+    fs::remove_file(&current).expect("removable");
+    assert_contains_all_data(dir.path(), "a missing file").await;
+    // Not so a later one: a new and empty database would be served in its place.
+    fs::remove_file(&current).expect("removable");
+    let before = contents(&dir.path().join("db-000001"));
+    fs::rename(dir.path().join("db-000001"), dir.path().join("db-000002")).expect("renamed");
+    let rejected = open(dir.path()).err().expect("refused");
+    assert!(matches!(rejected, OpenError::Incomplete(_)), "{rejected}");
+    assert_eq!(contents(&dir.path().join("db-000002")).len(), before.len());
+    assert!(!dir.path().join("db-000001").exists(), "a new database was made");
+}
+
+/// A database beside the current one may be the only copy of what it holds. Only what `CURRENT` itself names is removed.
+#[tokio::test]
+async fn startup_deletes_only_databases_marked_removable() {
+    let dir = populated_dir().await;
+    for name in ["db-000002", "db-000003"] {
+        copy_dir(&dir.path().join("db-000001"), &dir.path().join(name)).expect("copied");
+    }
+    fs::create_dir_all(dir.path().join("checkpoints/00ff")).expect("a directory");
+    fs::write(dir.path().join("CURRENT"), "db-000001\nremovable db-000002\n").expect("writable");
+    // Where the current one can't be opened, the others are all there is.
+    let manifest = dir.path().join("db-000001/CURRENT");
+    let intact = fs::read(&manifest).expect("readable");
+    fs::write(&manifest, "").expect("writable");
+    assert!(open(dir.path()).is_err(), "it was opened without a manifest");
+    assert!(
+        dir.path().join("db-000002/CURRENT").exists()
+            && dir.path().join("checkpoints/00ff").exists(),
+        "copies were removed"
+    );
+    fs::write(&manifest, intact).expect("writable");
+    assert_contains_all_data(dir.path(), "beside others").await;
+    assert!(
+        !dir.path().join("db-000002").exists() && !dir.path().join("checkpoints").exists(),
+        "what a crash left fills the disk"
+    );
+    assert!(
+        dir.path().join("db-000003/CURRENT").exists(),
+        "a database was removed that nobody called removable"
+    );
+}
+
+/// Each file of a store is emptied and taken away in turn. Either all is served, or the start tells that something is missing, and the file can be put back.
+#[tokio::test]
+async fn startup_with_any_one_file_missing_loses_no_data() {
+    let dir = populated_dir().await;
+    let copies = TempDir::new().expect("a directory");
+    for (number, (path, intact)) in contents(dir.path()).into_iter().enumerate() {
+        for emptied in [true, false] {
+            let case =
+                format!("{} {}", path.display(), if emptied { "emptied" } else { "removed" });
+            let copy = copies.path().join(format!("{number}-{emptied}"));
+            copy_dir(dir.path(), &copy).expect("copied");
+            let file = copy.join(path.strip_prefix(dir.path()).expect("it lies there"));
+            if emptied { fs::write(&file, "") } else { fs::remove_file(&file) }
+                .expect("the file should be emptied or deleted");
+            // What is sound in a store with a damaged table is served.
+            let is_healthy =
+                open(&copy).is_ok_and(|store| store.status().state == StoreState::Ready);
+            if !is_healthy {
+                fs::write(&file, &intact).expect("put back");
+            }
+            assert_contains_all_data(&copy, &case).await;
+        }
+    }
+}

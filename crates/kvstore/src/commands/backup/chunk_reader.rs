@@ -1,0 +1,32 @@
+//! Pieces from an async task, read as one stream on a blocking thread.
+
+use std::io::{self, Read};
+
+use bytes::{Buf, Bytes};
+use tokio::sync::mpsc::Receiver;
+
+/// The stream. It ends when the task drops its side.
+pub(super) struct ChunkReader {
+    chunks: Receiver<Bytes>,
+    chunk: Bytes,
+}
+
+impl ChunkReader {
+    pub(super) fn new(chunks: Receiver<Bytes>) -> Self {
+        Self { chunks, chunk: Bytes::new() }
+    }
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.chunk = chunk,
+                None => return Ok(0),
+            }
+        }
+        let length = buffer.len().min(self.chunk.len());
+        self.chunk.split_to(length).copy_to_slice(buffer.get_mut(..length).unwrap_or_default());
+        Ok(length)
+    }
+}

@@ -1,0 +1,171 @@
+//! Closed-loop and open-loop load: when the next operation begins, and when the run ends.
+//!
+//! In a closed loop each connection begins an operation when its last one ended: a server that stalls is asked less, so a stall is seen
+//! by few operations. In an open loop operations are due at a fixed rate whatever the server does, and one that had to wait for a free
+//! connection has waited since it was due (Gil Tene, "How NOT to Measure Latency").
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use tokio::sync::Semaphore;
+
+/// How long operations that were due in time may be sent after the end.
+const GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunLimit {
+    Operations(u64),
+    Time(Duration),
+}
+
+/// The pace of a run that began with it.
+#[derive(Debug)]
+pub(super) struct Pacer {
+    start: Instant,
+    limit: RunLimit,
+    /// Operations per second in an open loop.
+    rate: Option<f64>,
+    next: AtomicU64,
+    /// In an open loop a permit for each operation that is due and not begun.
+    due: Semaphore,
+    /// How many were due.
+    released: AtomicU64,
+    /// How many of those began.
+    started: AtomicU64,
+}
+
+impl Pacer {
+    /// Starts now. In an open loop a thread lets the operations go, since the runtime's timer is no finer than a millisecond.
+    pub(super) fn start(
+        limit: RunLimit,
+        rate: Option<f64>,
+        workers: usize,
+    ) -> anyhow::Result<Arc<Self>> {
+        let (start, due) = (Instant::now(), Semaphore::new(0));
+        let (next, released, started) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let pacer = Arc::new(Self { start, limit, rate, next, due, released, started });
+        if let Some(rate) = rate {
+            let pacer = Arc::clone(&pacer);
+            let release = move || pacer.release(rate, workers);
+            thread::Builder::new()
+                .name("pace".into())
+                .spawn(release)
+                .context("a thread can't be started")?;
+        }
+        Ok(pacer)
+    }
+
+    /// Waits for the next operation, and gives the time from which it counts; `None` at the end.
+    pub(super) async fn next(&self) -> Option<Instant> {
+        let Some(rate) = self.rate else {
+            let number = self.next.fetch_add(1, Ordering::Relaxed);
+            return (!self.is_over(number, self.start.elapsed())).then(Instant::now);
+        };
+        self.due.acquire().await.ok()?.forget();
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let due = due_time(number, rate);
+        if self.is_over(number, due) || self.is_past_grace_period() {
+            return None;
+        }
+        self.started.fetch_add(1, Ordering::Relaxed);
+        Some(self.start + due)
+    }
+
+    /// Nothing begins from now on.
+    pub(super) fn stop(&self) {
+        self.due.close();
+    }
+
+    /// Operations that were due and never sent.
+    pub(super) fn unsent(&self) -> u64 {
+        self.released.load(Ordering::Relaxed).saturating_sub(self.started.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    fn is_over(&self, number: u64, offset: Duration) -> bool {
+        self.due.is_closed()
+            || match self.limit {
+                RunLimit::Operations(operations) => number >= operations,
+                RunLimit::Time(time) => offset >= time,
+            }
+    }
+
+    fn is_past_grace_period(&self) -> bool {
+        matches!(self.limit, RunLimit::Time(time) if self.start.elapsed() > time + GRACE)
+    }
+
+    /// Lets operations go when they are due, and in the end the workers too.
+    fn release(&self, rate: f64, workers: usize) {
+        let mut number = 0;
+        while !self.is_over(number, due_time(number, rate)) {
+            let remaining = due_time(number, rate).saturating_sub(self.start.elapsed());
+            if remaining.is_zero() {
+                self.released.fetch_add(1, Ordering::Relaxed);
+                self.due.add_permits(1);
+                number += 1;
+            } else {
+                // It may wake early; then the loop comes by again. A run that is stopped is seen within this time.
+                thread::park_timeout(remaining.min(Duration::from_millis(100)));
+            }
+        }
+        self.due.add_permits(workers);
+    }
+}
+
+fn due_time(number: u64, rate: f64) -> Duration {
+    Duration::from_secs_f64(number as f64 / rate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(pacer: &Pacer) -> Vec<Instant> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        runtime.block_on(async {
+            let mut started = Vec::new();
+            while let Some(from) = pacer.next().await {
+                started.push(from);
+            }
+            started
+        })
+    }
+
+    #[test]
+    fn operation_limit_is_exact() {
+        for rate in [None, Some(50_000.0)] {
+            let pacer = Pacer::start(RunLimit::Operations(1_000), rate, 1).expect("a thread");
+            assert_eq!((count(&pacer).len(), pacer.unsent()), (1_000, 0), "{rate:?}");
+        }
+    }
+
+    #[test]
+    fn open_loop_measures_latency_from_the_scheduled_time() {
+        let pacer = Pacer::start(RunLimit::Operations(100), Some(1_000.0), 1).expect("a thread");
+        let started = count(&pacer);
+        for (number, from) in (0..).zip(&started) {
+            assert_eq!(*from, pacer.start + due_time(number, 1_000.0), "{number}");
+        }
+        assert!(pacer.elapsed() >= due_time(99, 1_000.0), "the last one began before it was due");
+    }
+
+    #[test]
+    fn no_operation_starts_after_stop() {
+        for rate in [None, Some(1.0)] {
+            let pacer = Pacer::start(RunLimit::Time(Duration::from_secs(3_600)), rate, 1)
+                .expect("a thread");
+            pacer.stop();
+            assert!(count(&pacer).is_empty(), "{rate:?}");
+        }
+    }
+}

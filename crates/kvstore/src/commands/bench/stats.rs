@@ -1,0 +1,165 @@
+//! Latency histograms and error counts, by kind of operation.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use anyhow::Context;
+use hdrhistogram::Histogram;
+
+use super::{
+    operation::{OperationCounts, OperationFailure},
+    workload::OperationKind,
+};
+
+/// The longest latency that is told apart, in microseconds.
+const LATENCY_US_MAX: u64 = 600_000_000;
+const SIGNIFICANT_DIGITS: u8 = 3;
+
+#[derive(Debug, Clone)]
+pub(super) struct BenchStats {
+    kinds: BTreeMap<OperationKind, OperationStats>,
+    /// Since the last look.
+    recent: Histogram<u64>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct OperationStats {
+    /// Latencies of those that succeeded, in microseconds.
+    pub(super) latencies: Histogram<u64>,
+    pub(super) errors: BTreeMap<String, ErrorSummary>,
+    /// Read-modify-writes that were done again as another write came between.
+    pub(super) retries: u64,
+    /// Entries that scans read.
+    pub(super) entries: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ErrorSummary {
+    pub(super) count: u64,
+    /// What the first one said.
+    pub(super) first: String,
+}
+
+#[derive(Debug)]
+pub(super) struct BenchOutcome {
+    pub(super) stats: BenchStats,
+    pub(super) elapsed: Duration,
+    /// In an open loop: operations that were due and never sent.
+    pub(super) unsent: u64,
+}
+
+impl BenchStats {
+    pub(super) fn new(mix: &[(OperationKind, u32)]) -> anyhow::Result<Self> {
+        let empty = Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
+            .context("no room for latencies")?;
+        let kind_stats = OperationStats {
+            latencies: empty.clone(),
+            errors: BTreeMap::new(),
+            retries: 0,
+            entries: 0,
+        };
+        Ok(Self {
+            kinds: mix.iter().map(|(kind, _)| (*kind, kind_stats.clone())).collect(),
+            recent: empty,
+        })
+    }
+
+    pub(super) fn add(
+        &mut self,
+        kind: OperationKind,
+        elapsed: Duration,
+        result: Result<OperationCounts, OperationFailure>,
+    ) {
+        let Some(kind_stats) = self.kinds.get_mut(&kind) else { return };
+        match result {
+            Ok(counts) => {
+                let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+                kind_stats.latencies.saturating_record(micros);
+                self.recent.saturating_record(micros);
+                kind_stats.retries += counts.retries;
+                kind_stats.entries += counts.entries;
+            }
+            Err(failure) => {
+                kind_stats.retries += failure.retries;
+                kind_stats
+                    .errors
+                    .entry(failure.kind)
+                    .or_insert(ErrorSummary { count: 0, first: failure.text })
+                    .count += 1;
+            }
+        }
+    }
+
+    pub(super) fn by_kind(&self) -> impl Iterator<Item = (OperationKind, &OperationStats)> {
+        self.kinds.iter().map(|(kind, kind_stats)| (*kind, kind_stats))
+    }
+
+    pub(super) fn succeeded(&self) -> u64 {
+        self.kinds.values().map(|kind_stats| kind_stats.latencies.len()).sum()
+    }
+
+    pub(super) fn failed(&self) -> u64 {
+        self.kinds.values().map(OperationStats::failed).sum()
+    }
+
+    /// How many succeeded since the last call, and their 99th percentile in microseconds.
+    pub(super) fn take_recent(&mut self) -> (u64, u64) {
+        let recent = (self.recent.len(), self.recent.value_at_quantile(0.99));
+        self.recent.reset();
+        recent
+    }
+}
+
+impl OperationStats {
+    /// How many latencies lie at or above each power of two of microseconds and below the next, from the shortest on.
+    pub(super) fn log2_buckets(&self) -> Vec<(u64, u64)> {
+        let mut log2_buckets = BTreeMap::new();
+        for value in self.latencies.iter_recorded() {
+            *log2_buckets.entry(value.value_iterated_to().max(1).ilog2()).or_insert(0) +=
+                value.count_at_value();
+        }
+        let (Some((first, _)), Some((last, _))) =
+            (log2_buckets.first_key_value(), log2_buckets.last_key_value())
+        else {
+            return Vec::new();
+        };
+        (*first..=*last)
+            .map(|exponent| {
+                (1 << exponent, log2_buckets.get(&exponent).copied().unwrap_or_default())
+            })
+            .collect()
+    }
+
+    pub(super) fn failed(&self) -> u64 {
+        self.errors.values().map(|errors| errors.count).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_counted_by_kind_and_have_no_latency() {
+        let mut stats = BenchStats::new(&[(OperationKind::Read, 100)]).expect("room");
+        let failure = |text: &str| OperationFailure {
+            kind: "HTTP 503".into(),
+            text: text.into(),
+            retries: 2,
+        };
+        stats.add(
+            OperationKind::Read,
+            Duration::from_micros(100),
+            Ok(OperationCounts { retries: 1, entries: 0 }),
+        );
+        stats.add(OperationKind::Read, Duration::from_micros(300), Ok(OperationCounts::default()));
+        stats.add(OperationKind::Read, Duration::from_secs(9), Err(failure("first")));
+        stats.add(OperationKind::Read, Duration::from_secs(9), Err(failure("second")));
+        assert_eq!((stats.succeeded(), stats.failed()), (2, 2));
+        let (_, kind_stats) = stats.by_kind().next().expect("a lane");
+        assert_eq!(kind_stats.errors["HTTP 503"], ErrorSummary { count: 2, first: "first".into() });
+        assert_eq!((kind_stats.latencies.max(), kind_stats.retries), (300, 5));
+        assert_eq!(kind_stats.log2_buckets(), [(64, 1), (128, 0), (256, 1)]);
+        assert_eq!(stats.take_recent(), (2, 300));
+        assert_eq!(stats.take_recent(), (0, 0));
+    }
+}

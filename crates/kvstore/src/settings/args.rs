@@ -1,0 +1,146 @@
+//! `SettingsArgs`: the settings as flags and variables have them, which of them were given, and
+//! what they come to with a settings file between them and the defaults.
+
+use std::{
+    collections::HashMap,
+    fmt,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
+
+use anyhow::{Context, ensure};
+use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
+use figment::{
+    Figment,
+    providers::Serialized,
+    value::{Dict, Value},
+};
+
+use super::{
+    Settings,
+    environment::{NEVER_EMPTY, is_set_to_empty, without_unset_variable},
+    file, log_filter,
+};
+use crate::serve::banner::reachable;
+
+/// A server beside which a command runs.
+pub(crate) struct LocalServer {
+    pub(crate) url: String,
+    /// The file with its certificate, if it has one.
+    pub(crate) certificate: Option<PathBuf>,
+}
+
+/// The arguments of a verb that takes the settings of a server.
+pub(crate) struct SettingsArgs {
+    parsed: Settings,
+    sources: HashMap<String, ValueSource>,
+}
+
+impl SettingsArgs {
+    /// Puts the sources together and checks the result.
+    ///
+    /// # Errors
+    /// Says which setting can't be used, and what to give instead.
+    pub(crate) fn resolve(&self) -> anyhow::Result<Settings> {
+        for (name, variable) in NEVER_EMPTY {
+            let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
+            ensure!(!is_empty, "{variable} is set and empty; give it a value, or unset it");
+        }
+        let mut settings = self.merged()?;
+        settings.log = log_filter::parse(&settings.log)?;
+        settings.read_token_file()?;
+        settings.check()?;
+        Ok(settings)
+    }
+
+    fn merged(&self) -> anyhow::Result<Settings> {
+        let mut settings = self.parsed.clone();
+        if let Some(file) = self.file() {
+            ensure!(
+                file.is_file(),
+                "the settings file {} is not there, or is not a file",
+                file.display()
+            );
+            let layers = Figment::from(Serialized::defaults(&self.parsed))
+                .merge(Serialized::defaults(file::read(file)?));
+            let all = layers.merge(Serialized::defaults(self.without_defaults()?));
+            settings = all
+                .extract()
+                .context("the settings can't be used; `kvstore serve --help` lists them")?;
+        }
+        Ok(settings.normalized())
+    }
+
+    /// The server that the environment describes, if it does: the one beside which a command runs, as in a container.
+    pub(crate) fn server_in_environment() -> Option<&'static LocalServer> {
+        static SERVER: LazyLock<Option<LocalServer>> =
+            LazyLock::new(SettingsArgs::read_environment);
+        SERVER.as_ref()
+    }
+
+    fn read_environment() -> Option<LocalServer> {
+        if ["KVSTORE_LISTEN", "KVSTORE_PORT", "KVSTORE_TLS_CERT", "KVSTORE_CONFIG"]
+            .iter()
+            .all(|name| std::env::var_os(name).is_none())
+        {
+            return None;
+        }
+        let command =
+            Settings::augment_args(Command::new("settings")).mut_args(without_unset_variable);
+        let args =
+            Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
+        let is_given =
+            ["listen", "port", "tls_cert", "config"].iter().any(|name| args.source(name).is_some());
+        let settings =
+            args.merged().ok().filter(|settings| is_given && settings.listen.port() != 0)?;
+        Some(LocalServer {
+            url: format!("{}://{}", settings.scheme(), reachable(settings.listen)),
+            certificate: settings.tls_cert,
+        })
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.parsed.config.as_deref()
+    }
+
+    /// Where a setting was given, on the command line or in the environment.
+    pub(super) fn source(&self, name: &str) -> Option<ValueSource> {
+        self.sources.get(name).copied().filter(|source| *source != ValueSource::DefaultValue)
+    }
+
+    fn without_defaults(&self) -> anyhow::Result<Dict> {
+        let parsed = Value::serialize(&self.parsed)?.into_dict().unwrap_or_default();
+        Ok(parsed.into_iter().filter(|(name, _)| self.source(name).is_some()).collect())
+    }
+}
+
+/// Not what was typed: there are secrets in it.
+impl fmt::Debug for SettingsArgs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SettingsArgs").finish_non_exhaustive()
+    }
+}
+
+impl FromArgMatches for SettingsArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let sources = matches
+            .ids()
+            .filter_map(|id| Some((id.to_string(), matches.value_source(id.as_str())?)));
+        Ok(Self { parsed: Settings::from_arg_matches(matches)?, sources: sources.collect() })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for SettingsArgs {
+    fn augment_args(command: Command) -> Command {
+        Settings::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Settings::augment_args_for_update(command)
+    }
+}

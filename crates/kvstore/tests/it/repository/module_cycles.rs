@@ -1,0 +1,194 @@
+//! No two files of a crate need each other, by whatever detour: a reader can take the files one after the other, from the bottom up.
+//!
+//! An arrow leads from a file to the one that defines what it names. Re-exports are looked through, and tests do not count.
+
+#![expect(
+    clippy::indexing_slicing,
+    reason = "paths are cut where their length was looked at, and every module has arrows"
+)]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use syn::{
+    Attribute, ItemMod, ItemUse, UseTree, Visibility,
+    visit::{self, Visit},
+};
+
+/// A module's path from the root of its crate; a name in it may follow.
+type ModulePath = Vec<String>;
+
+/// What a file names within its crate.
+#[derive(Default)]
+struct FileReferences {
+    module: ModulePath,
+    paths: Vec<ModulePath>,
+    /// What it passes on, by its name there.
+    reexports: BTreeMap<String, ModulePath>,
+}
+
+impl FileReferences {
+    /// The path from the crate's root. What another crate has is taken for something below this file, which has no such module.
+    fn resolve(&self, path: &[String]) -> Option<ModulePath> {
+        let supers = path.iter().take_while(|name| *name == "super").count();
+        match path.first()?.as_str() {
+            "crate" => Some(path[1..].to_vec()),
+            "self" => Some([&self.module[..], &path[1..]].concat()),
+            "super" => Some(
+                [&self.module[..self.module.len().saturating_sub(supers)], &path[supers..]]
+                    .concat(),
+            ),
+            _ => Some([&self.module[..], path].concat()),
+        }
+    }
+
+    fn flatten(&mut self, tree: &UseTree, prefix: &[String], is_reexport: bool) {
+        let (last, exported_name) = match tree {
+            UseTree::Path(path) => {
+                return self.flatten(
+                    &path.tree,
+                    &[prefix, &[path.ident.to_string()]].concat(),
+                    is_reexport,
+                );
+            }
+            UseTree::Group(group) => {
+                return group.items.iter().for_each(|tree| self.flatten(tree, prefix, is_reexport));
+            }
+            UseTree::Name(name) => {
+                (Some(name.ident.to_string()).filter(|name| name != "self"), name.ident.to_string())
+            }
+            UseTree::Rename(rename) => (Some(rename.ident.to_string()), rename.rename.to_string()),
+            UseTree::Glob(_) => (None, String::new()),
+        };
+        let Some(path) =
+            self.resolve(&[prefix, &last.map_or_else(Vec::new, |last| vec![last])].concat())
+        else {
+            return;
+        };
+        if is_reexport {
+            self.reexports.insert(exported_name, path);
+        } else {
+            self.paths.push(path);
+        }
+    }
+}
+
+fn is_for_tests(attributes: &[Attribute]) -> bool {
+    attributes.iter().any(|attribute| {
+        attribute.path().is_ident("cfg")
+            && attribute.parse_args::<syn::Ident>().is_ok_and(|on| on == "test")
+    })
+}
+
+impl<'ast> Visit<'ast> for FileReferences {
+    fn visit_item_mod(&mut self, module: &'ast ItemMod) {
+        if !is_for_tests(&module.attrs) {
+            visit::visit_item_mod(self, module);
+        }
+    }
+
+    fn visit_item_use(&mut self, item: &'ast ItemUse) {
+        self.flatten(&item.tree, &[], !matches!(item.vis, Visibility::Inherited));
+    }
+
+    fn visit_path(&mut self, path: &'ast syn::Path) {
+        let names: ModulePath =
+            path.segments.iter().map(|segment| segment.ident.to_string()).collect();
+        if names.len() > 1 {
+            self.paths.extend(self.resolve(&names));
+        }
+        visit::visit_path(self, path);
+    }
+}
+
+/// The files of a crate, by their modules.
+struct CrateFiles(BTreeMap<ModulePath, FileReferences>);
+
+impl CrateFiles {
+    fn read(dir: &Path) -> Self {
+        let mut files = BTreeMap::new();
+        for path in super::tidy::rust_files(dir) {
+            let relative = path.strip_prefix(dir).expect("below the folder").with_extension("");
+            let mut module: ModulePath =
+                relative.iter().map(|part| part.to_string_lossy().into_owned()).collect();
+            if module.iter().any(|part| part == "tests" || part.ends_with("_tests")) {
+                continue;
+            }
+            module.pop_if(|last| ["mod", "lib", "main"].contains(&last.as_str()));
+            let source =
+                syn::parse_file(&std::fs::read_to_string(&path).expect("a file")).expect("Rust");
+            let mut references =
+                FileReferences { module: module.clone(), ..FileReferences::default() };
+            references.visit_file(&source);
+            files.insert(module, references);
+        }
+        Self(files)
+    }
+
+    /// The module that defines what a path names.
+    fn defining_module(&self, path: &[String], max_reexports: usize) -> Option<&ModulePath> {
+        let depth = (0..=path.len()).rev().find(|depth| self.0.contains_key(&path[..*depth]))?;
+        let (module, references) = self.0.get_key_value(&path[..depth])?;
+        match path.get(depth).and_then(|name| references.reexports.get(name)) {
+            Some(target) if max_reexports > 0 => {
+                self.defining_module(&[target, &path[depth + 1..]].concat(), max_reexports - 1)
+            }
+            _ => Some(module),
+        }
+    }
+
+    fn dependencies(&self) -> BTreeMap<&ModulePath, BTreeSet<&ModulePath>> {
+        let from = |(module, references): (_, &FileReferences)| {
+            // What another crate has begins with its name, which no module here has: it would lead to the file itself, or to the root.
+            let to = references
+                .paths
+                .iter()
+                .filter_map(|path| self.defining_module(path, 5))
+                .filter(|to| *to != module && !to.is_empty());
+            (module, to.collect())
+        };
+        self.0.iter().map(from).collect()
+    }
+}
+
+/// All that can be reached from a module.
+fn reachable<'a>(
+    dependencies: &BTreeMap<&'a ModulePath, BTreeSet<&'a ModulePath>>,
+    from: &'a ModulePath,
+) -> BTreeSet<&'a ModulePath> {
+    let (mut reachable, mut next) = (BTreeSet::new(), vec![from]);
+    while let Some(module) = next.pop() {
+        next.extend(dependencies[module].iter().copied().filter(|to| reachable.insert(*to)));
+    }
+    reachable
+}
+
+#[test]
+fn files_have_no_dependency_cycles() {
+    let (mut cycles, mut count) = (BTreeSet::new(), 0);
+    for (dir, _) in super::tidy::crates() {
+        let name = dir.file_name().expect("a name").to_string_lossy();
+        let files = CrateFiles::read(&dir.join("src"));
+        let dependencies = files.dependencies();
+        count += dependencies.values().map(BTreeSet::len).sum::<usize>();
+        let reach: BTreeMap<_, _> =
+            dependencies.keys().map(|module| (*module, reachable(&dependencies, module))).collect();
+        for (module, reached) in reach.iter().filter(|(module, reached)| reached.contains(*module))
+        {
+            let cycle: Vec<_> = reached
+                .iter()
+                .filter(|other| reach[*other].contains(module))
+                .map(|other| other.join("/"))
+                .collect();
+            cycles.insert(format!("{name}: {}", cycle.join(", ")));
+        }
+    }
+    assert!(count > 800, "the search is broken: it found only {count} arrows");
+    assert!(
+        cycles.is_empty(),
+        "files that need each other; move what both need into a file of its own:\n  {}",
+        Vec::from_iter(cycles).join("\n  ")
+    );
+}

@@ -1,0 +1,219 @@
+//! Tables in both directions, by the cases that the data browser is tested with too (`tests/tables.json`).
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kvstore_client::{Client, DeleteOptions};
+use kvstore_types::Key;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::running::{Server, expect_exit, kvstore, run, text};
+
+fn server() -> (Server, TempDir) {
+    let dir = TempDir::new().expect("a directory");
+    (Server::start(&dir.path().join("data"), &[]), dir)
+}
+
+fn cases(direction: &str) -> Vec<Value> {
+    let all: Value = serde_json::from_str(include_str!("../../tables.json")).expect("JSON");
+    all.get(direction).and_then(Value::as_array).expect("cases").clone()
+}
+
+fn flags(case: &Value) -> Vec<String> {
+    let options = case["options"].as_object().into_iter().flatten();
+    let flag = |(name, value): (&String, &Value)| match value {
+        Value::String(text) => format!("--{name}={text}"),
+        Value::Array(names) => format!(
+            "--{name}={}",
+            names.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+        ),
+        _ => format!("--{name}"),
+    };
+    options.map(flag).collect()
+}
+
+fn concat_args<'a>(first: &[&'a str], flags: &'a [String]) -> Vec<&'a str> {
+    first.iter().copied().chain(flags.iter().map(String::as_str)).collect()
+}
+
+/// All entries in the form of the cases. They are deleted.
+pub(crate) fn take_entries(server: &Server) -> Vec<Value> {
+    let client = Client::new(&server.url, None).expect("a client");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let exported = expect_exit(&server.client(&["export"], b""), 0);
+    let entry = |line: &str| {
+        let line: Value = serde_json::from_str(line).expect("JSON");
+        let key = Key::new(line.get("key").and_then(Value::as_str).expect("a key")).expect("a key");
+        let bytes =
+            runtime.block_on(client.get_raw(&key)).expect("an answer").expect("an entry").value;
+        runtime.block_on(client.delete(&key, &DeleteOptions::default())).expect("it is deleted");
+        let is_json = line.get("content_type").is_some_and(|kind| kind == "application/json");
+        let value = match str::from_utf8(&bytes) {
+            Ok(text) => (if is_json { "json" } else { "text" }, json!(text)),
+            Err(_) => ("base64", json!(STANDARD.encode(&bytes))),
+        };
+        let content_type = line
+            .get("content_type")
+            .filter(|_| !is_json)
+            .map(|kind| ("content_type", kind.clone()));
+        let expires = line.get("expires_at").map(|_| ("expires", json!(true)));
+        [("key", json!(key.as_str())), value]
+            .into_iter()
+            .chain(content_type)
+            .chain(expires)
+            .collect()
+    };
+    exported.lines().map(entry).collect()
+}
+
+fn sorted(entries: &Value) -> Vec<Value> {
+    let mut entries = entries.as_array().expect("entries").clone();
+    entries.sort_by_key(|entry| entry["key"].as_str().map(str::to_owned));
+    entries
+}
+
+#[test]
+fn each_csv_case_imports_its_entries_or_reports_the_cause() {
+    let (server, _dir) = server();
+    for case in cases("import") {
+        let bytes = case["text"].as_str().map_or_else(
+            || STANDARD.decode(case["base64"].as_str().expect("bytes")).expect("base64"),
+            Vec::from,
+        );
+        let output = server.client(&concat_args(&["import", "-"], &flags(&case)), &bytes);
+        let (name, stderr, entries) =
+            (&case["name"], text(&output.stderr).to_lowercase(), take_entries(&server));
+        let parts = case["refused"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain([&case["warns"]])
+            .filter_map(Value::as_str);
+        for part in parts {
+            assert!(
+                stderr.contains(&part.to_lowercase()),
+                "{name}: {part:?} is missing in {stderr}"
+            );
+        }
+        let (code, expected) =
+            case.get("entries").map_or((2, Vec::new()), |entries| (0, sorted(entries)));
+        assert_eq!((output.status.code(), entries), (Some(code), expected), "{name}: {stderr}");
+    }
+    server.stop();
+}
+
+#[test]
+fn each_export_matches_its_csv_case_and_round_trips() {
+    let (server, _dir) = server();
+    for case in cases("export") {
+        let entries = sorted(&case["entries"]);
+        for entry in &entries {
+            let kind =
+                entry["content_type"].as_str().or(entry.get("json").map(|_| "application/json"));
+            let kind: Vec<_> =
+                kind.map(|kind| format!("--content-type={kind}")).into_iter().collect();
+            let value = entry["text"].as_str().or(entry["json"].as_str()).expect("a value");
+            expect_exit(
+                &server.client(
+                    &concat_args(&["put", entry["key"].as_str().expect("a key"), "-"], &kind),
+                    value.as_bytes(),
+                ),
+                0,
+            );
+        }
+        let csv_text = expect_exit(
+            &server.client(&concat_args(&["export", "--format", "csv"], &flags(&case)), b""),
+            0,
+        );
+        assert_eq!(csv_text, case["text"].as_str().expect("a table"), "{}", case["name"]);
+        assert_eq!(take_entries(&server), entries);
+        expect_exit(&server.client(&["import", "-"], csv_text.as_bytes()), 0);
+        assert_eq!(take_entries(&server), entries, "{}", case["name"]);
+    }
+    server.stop();
+}
+
+#[test]
+fn late_fields_get_a_column_and_other_values_use_a_single_cell() {
+    let (server, dir) = server();
+    let mut lines: String =
+        (0..1_200).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{{\"n\":{n}}}}}\n")).collect();
+    let long = "x".repeat(40_000);
+    for (key, value) in [
+        ("l", r#"{"late":1}"#),
+        ("m", "[1]"),
+        ("n", r#"{" n":1}"#),
+        ("o", &format!(r#"{{"n":"{long}"}}"#)),
+    ] {
+        lines.push_str(&format!("{{\"key\":\"{key}\",\"value\":{value}}}\n"));
+    }
+    expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
+    let csv_text = expect_exit(&server.client(&["export", "--format", "csv", "--columns"], b""), 0);
+    assert!(
+        csv_text.starts_with("key,n,late,kv:value,") && csv_text.contains("\r\nl,,1,,"),
+        "{}",
+        &csv_text[..200]
+    );
+    let other = Server::start(&dir.path().join("other"), &[]);
+    expect_exit(&other.client(&["import", "-"], csv_text.as_bytes()), 0);
+    assert!(
+        other.client(&["export"], b"").stdout == server.client(&["export"], b"").stdout,
+        "the entries differ"
+    );
+    let truncated =
+        other.client(&["import", "-"], csv_text.replace(&long, &long[..32_000]).as_bytes());
+    expect_exit(&truncated, 2);
+    assert!(
+        text(&truncated.stderr).contains("row 1205: column \"kv:value\": it had 40008 characters"),
+        "{}",
+        text(&truncated.stderr)
+    );
+}
+
+/// An indented document was base64, which neither jq nor a person reads. Tables of that time have quotes around it.
+#[test]
+fn compact_export_uses_one_line_and_old_quoted_base64_is_imported() {
+    let (server, _dir) = server();
+    let old_export = "key,value,encoding,content_type,expires_at,guard\r\np,\"\"\"ewogICJhIjogMS4xMAp9Cg==\"\"\",base64,application/json,,\r\n";
+    expect_exit(&server.client(&["import", "-"], old_export.as_bytes()), 0);
+    assert_eq!(expect_exit(&server.client(&["get", "p"], b""), 0), "{\n  \"a\": 1.10\n}\n");
+    let line = expect_exit(&server.client(&["export", "--compact"], b""), 0);
+    assert_eq!(
+        line,
+        "{\"key\":\"p\",\"value\":{\"a\": 1.10},\"content_type\":\"application/json\"}\n"
+    );
+    server.stop();
+}
+
+#[test]
+fn totals_row_causes_a_warning() {
+    let output =
+        run(kvstore(&["import", "-", "--key", "id", "--dry-run"]), b"id,n\n1,2\nTotal:,2\n");
+    expect_exit(&output, 0);
+    assert_eq!(text(&output.stderr), "1 entry came from what may be a row of sums: \"Total:\"\n");
+}
+
+#[test]
+fn put_infers_the_media_type_for_images_but_not_for_text() {
+    let (server, dir) = server();
+    for (name, bytes) in
+        [("a.PNG", &b"\x89PNG"[..]), ("b.json", b"{}"), ("c.ts", b"let a"), ("d.svg", b"<svg/>")]
+    {
+        let file = dir.path().join(name);
+        std::fs::write(&file, bytes).expect("a file");
+        expect_exit(
+            &server.client(&["put", name, "--file", file.to_str().expect("UTF-8")], b""),
+            0,
+        );
+    }
+    let types: Vec<_> = take_entries(&server)
+        .iter()
+        .map(|entry| (entry["content_type"].clone(), entry.get("json").is_some()))
+        .collect();
+    assert_eq!(
+        types,
+        [json!("image/png"), Value::Null, Value::Null, json!("image/svg+xml")]
+            .map(|kind| (kind, false))
+    );
+    server.stop();
+}

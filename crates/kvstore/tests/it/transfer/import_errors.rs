@@ -1,0 +1,340 @@
+//! `kvstore import` of input that is not what it should be: each fault has its message, and what was stored by then is said.
+
+use std::{
+    io::Write,
+    process::{Command, Stdio},
+};
+
+use tempfile::TempDir;
+
+use crate::support::running::{Server, expect_exit, kvstore, run, text};
+
+const VALID_LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n";
+
+fn server() -> (Server, TempDir) {
+    let dir = TempDir::new().expect("a directory");
+    (Server::start(&dir.path().join("data"), &[]), dir)
+}
+
+fn keys(server: &Server) -> String {
+    expect_exit(&server.client(&["list", "--keys-only"], b""), 0)
+}
+
+#[test]
+fn invalid_line_is_reported_and_earlier_lines_are_stored() {
+    let (server, dir) = server();
+    let bad: [(&[u8], &str); 9] = [
+        (b"{", "line 3: it is not an item: EOF"),
+        (b"[]", "line 3: it is not an item"),
+        (b"{\"key\":\"\",\"value\":\"\"}", "line 3: the key is empty"),
+        (b"{\"key\":\"k\"}", "line 3: it is not an item: missing field `value`"),
+        (
+            b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}",
+            "line 3: ttl must be a whole number; got -1",
+        ),
+        (b"{\"key\":\"k\",\"valeu\":\"v\"}", "valeu"),
+        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: it is not UTF-8 from byte 21 on"),
+        (b"{\"key\":\"k\",\"value\":\"\\ud800\"}", "line 3: the value: "),
+        (b"{\"key\":\"k\",\"value\":\"v\",\"encoding\":\"hex\"}", "only \"base64\" is known"),
+    ];
+    for (line, expected) in bad {
+        let lines =
+            [VALID_LINES.as_bytes(), line, b"\n{\"key\":\"after\",\"value\":\"3\"}\n"].concat();
+        let output = server.client(&["import", "-"], &lines);
+        expect_exit(&output, 2);
+        let stderr = text(&output.stderr);
+        assert!(
+            stderr.contains(expected) && stderr.contains("2 entries are stored"),
+            "{} said {stderr}",
+            text(line)
+        );
+    }
+    assert_eq!(keys(&server), "a\nb\n");
+    // Where nothing was sent there is nothing to go on with.
+    let file = dir.path().join("bad");
+    std::fs::write(&file, "x").expect("a file");
+    expect_exit(&server.client(&["import", file.to_str().expect("UTF-8")], b""), 2);
+    assert!(!dir.path().join("bad.import-state").exists(), "a state was left that says nothing");
+    server.stop();
+}
+
+#[test]
+fn invalid_lines_can_be_skipped() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
+    // One line is wrong by itself, two are refused by the server.
+    let long = "v".repeat(11);
+    let lines = format!(
+        "{VALID_LINES}x\n{{\"key\":\"long\",\"value\":\"{long}\"}}\n{{\"key\":\"c\",\"value\":\"3\"}}\n{{\"key\":\"longer\",\"value\":\"{long}{long}\"}}\n{{\"key\":\"d\",\"value\":\"4\"}}\n"
+    );
+    let output = server.client(&["import", "--skip-invalid", "-"], lines.as_bytes());
+    assert_eq!(expect_exit(&output, 0), "4 entries stored, 3 skipped\n");
+    let stderr = text(&output.stderr);
+    for part in [
+        "line 3: ",
+        "line 4: the value has 11 bytes; the limit is 10",
+        "line 6: the value has 22 bytes",
+    ] {
+        assert!(stderr.contains(part), "{part:?} is missing in {stderr}");
+    }
+    assert_eq!(keys(&server), "a\nb\nc\nd\n");
+    server.stop();
+}
+
+#[test]
+fn oversized_value_is_rejected_with_its_line_number() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
+    let output = server.client(&["import", "-"], b"\n{\"key\":\"a\",\"value\":\"12345678901\"}\n");
+    expect_exit(&output, 2);
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.contains("line 2: the value has 11 bytes; the limit is 10")
+            && stderr.contains("0 entries are stored"),
+        "{stderr}"
+    );
+    server.stop();
+}
+
+#[test]
+fn truncated_last_line_is_reported() {
+    let (server, _dir) = server();
+    let output =
+        server.client(&["import", "-"], format!("{VALID_LINES}{{\"key\":\"c\",\"val").as_bytes());
+    expect_exit(&output, 2);
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.contains("line 3: ") && stderr.contains("no line break: the input may be cut off"),
+        "{stderr}"
+    );
+    // One that is whole but for its line break is an item.
+    expect_exit(
+        &server.client(
+            &["import", "-"],
+            format!("{VALID_LINES}{{\"key\":\"c\",\"value\":\"3\"}}").as_bytes(),
+        ),
+        0,
+    );
+    assert_eq!(keys(&server), "a\nb\nc\n");
+    server.stop();
+}
+
+#[test]
+fn line_of_100_mb_is_rejected_in_bounded_memory() {
+    let (server, _dir) = server();
+    for (arguments, code) in [(&["import", "-"][..], 2), (&["import", "-", "--skip-invalid"], 0)] {
+        let mut command = kvstore(arguments);
+        command
+            .env("KVSTORE_URL", &server.url)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = command.spawn().expect("the import starts");
+        let mut pipe = child.stdin.take().expect("a pipe");
+        let status = format!("/proc/{}/status", child.id());
+        let writer = std::thread::spawn(move || {
+            let megabyte = vec![b'v'; 1_000_000];
+            let mut written = pipe
+                .write_all(VALID_LINES.as_bytes())
+                .and_then(|()| pipe.write_all(b"{\"key\":\"long\",\"value\":\""));
+            for _ in 0..100 {
+                written = written.and_then(|()| pipe.write_all(&megabyte));
+            }
+            // An import that stops at the line does not read to its end.
+            let _ = written
+                .and_then(|()| pipe.write_all(b"\"}\n{\"key\":\"after\",\"value\":\"3\"}\n"));
+        });
+        let monitor = std::thread::spawn(move || {
+            let mut peak_kib = 0;
+            let kib = |text: &str, name| {
+                text.lines().find_map(|line| {
+                    line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok()
+                })
+            };
+            // Without the pages of the program's file, which depend on how it was compiled.
+            while let Some(used_kib) = std::fs::read_to_string(&status)
+                .ok()
+                .and_then(|text| kib(&text, "VmHWM:")?.checked_sub(kib(&text, "RssFile:")?))
+            {
+                peak_kib = used_kib.max(peak_kib);
+                std::thread::park_timeout(std::time::Duration::from_millis(1));
+            }
+            peak_kib
+        });
+        let output = child.wait_with_output().expect("the import ends");
+        writer.join().expect("the input is written");
+        let peak_kib: u64 = monitor.join().expect("memory is watched");
+        expect_exit(&output, code);
+        let stderr = text(&output.stderr);
+        assert!(
+            stderr.contains("line 3: it is longer than 67108864 bytes")
+                && stderr.contains("--max-body-bytes allow it"),
+            "{stderr}"
+        );
+        assert!((1..90 << 10).contains(&peak_kib), "{arguments:?} took {peak_kib} KiB");
+    }
+    assert_eq!(keys(&server), "a\nafter\nb\n");
+    server.stop();
+}
+
+/// The advice was a command without the URL, and with a file's name that a shell takes apart; and it met the same line again.
+#[test]
+fn hint_after_an_invalid_line_completes_the_import() {
+    let (server, dir) = server();
+    let file = dir.path().join("my file.ndjson");
+    let path = file.to_str().expect("UTF-8");
+    std::fs::write(&file, format!("{VALID_LINES}x\n{{\"key\":\"c\",\"value\":\"3\"}}\n"))
+        .expect("a file");
+    let import = |extra_arguments: &[&str]| {
+        run(kvstore(&[&["import", path, "--url", &server.url], extra_arguments].concat()), b"")
+    };
+    for extra_arguments in [&[][..], &["--resume"]] {
+        let output = import(extra_arguments);
+        expect_exit(&output, 2);
+        let stderr = text(&output.stderr);
+        assert!(
+            stderr.contains("line 3: it is not an item")
+                && stderr.contains("; mend it, or pass over what"),
+            "{stderr}"
+        );
+        assert!(
+            stderr.contains("--skip-invalid")
+                && stderr.contains("go on with the same command with --resume"),
+            "{stderr}"
+        );
+    }
+    assert_eq!(
+        expect_exit(&import(&["--resume", "--skip-invalid"]), 0),
+        "3 entries stored, 1 skipped\n"
+    );
+    server.stop();
+}
+
+/// "1 would be stored" was said of a value that no server takes as it comes.
+#[test]
+fn dry_run_warns_about_values_that_a_server_may_reject() {
+    let line = format!("{{\"key\":\"large\",\"value\":\"{}\"}}\n", "v".repeat(17_000_000));
+    let output = run(
+        kvstore(&["import", "--dry-run", "-"]),
+        format!("{VALID_LINES}{line}{VALID_LINES}").as_bytes(),
+    );
+    assert_eq!(
+        expect_exit(&output, 0),
+        "5 read: 5 would be stored, 0 had expired, 0 can't be stored\n"
+    );
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.starts_with("line 3: it has 17000026 bytes")
+            && stderr.contains("16777216 unless its --max-value-bytes"),
+        "{stderr}"
+    );
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+}
+
+#[test]
+fn leading_bom_and_misleading_file_extension_are_accepted() {
+    let (server, dir) = server();
+    let with_bom = format!("\u{feff}{VALID_LINES}");
+    let gzip = compress_with("gzip", with_bom.as_bytes());
+    expect_exit(&server.client(&["import", "-"], VALID_LINES.as_bytes()), 0);
+    let exported = dir.path().join("all.ZSTD");
+    expect_exit(&server.client(&["export", exported.to_str().expect("UTF-8")], b""), 0);
+    let zstd = std::fs::read(&exported).expect("the export");
+    assert!(zstd.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]), "it is not compressed");
+    for (name, bytes) in [
+        ("marked", with_bom.as_bytes()),
+        ("a.GZ", &gzip),
+        ("b.ndjson", &gzip),
+        ("c.zstd", &zstd),
+        ("d", &zstd),
+    ] {
+        let file = dir.path().join(name);
+        std::fs::write(&file, bytes).expect("a file");
+        let output = server.client(&["import", file.to_str().expect("UTF-8")], b"");
+        assert_eq!(expect_exit(&output, 0), "2 entries stored\n", "{name}");
+    }
+    assert_eq!(keys(&server), "a\nb\n");
+    // In the middle it is a fault.
+    let output = server.client(&["import", "-"], format!("{VALID_LINES}{with_bom}").as_bytes());
+    expect_exit(&output, 2);
+    server.stop();
+}
+
+/// What a program of the system makes of these bytes.
+fn compress_with(program: &str, bytes: &[u8]) -> Vec<u8> {
+    let output = run(Command::new(program), bytes);
+    expect_exit(&output, 0);
+    output.stdout
+}
+
+#[test]
+fn truncated_or_corrupt_compressed_input_is_reported() {
+    let (server, dir) = server();
+    let lines: String = (0..20_000_u64)
+        .map(|n| {
+            format!(
+                "{{\"key\":\"k{n:05}\",\"value\":\"{:x}\"}}\n",
+                n.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            )
+        })
+        .collect();
+    let (gzip, plain) = (compress_with("gzip", lines.as_bytes()), dir.path().join("plain"));
+    std::fs::write(&plain, &lines).expect("a file");
+    expect_exit(&server.client(&["import", plain.to_str().expect("UTF-8")], b""), 0);
+    let exported = dir.path().join("all.zst");
+    expect_exit(&server.client(&["export", exported.to_str().expect("UTF-8")], b""), 0);
+    let zstd = std::fs::read(exported).expect("the export");
+    let mut corrupt = zstd.clone();
+    let middle = corrupt.len() / 2;
+    corrupt[middle..middle + 8].fill(0xa5);
+    let cases = [
+        ("cut.gz", &gzip[..gzip.len() / 2], "gzip data ends in the middle"),
+        ("cut.zst", &zstd[..zstd.len() / 2], "zstd data ends in the middle"),
+        ("damaged.zst", &corrupt[..], "zstd data is damaged"),
+        ("plain.gz", lines.as_bytes(), "gzip data is damaged"),
+        ("plain.zst", lines.as_bytes(), "zstd data is damaged"),
+    ];
+    for (name, bytes, expected) in cases {
+        let file = dir.path().join(name);
+        std::fs::write(&file, bytes).expect("a file");
+        let output = server.client(&["import", file.to_str().expect("UTF-8")], b"");
+        expect_exit(&output, 2);
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains(expected) && stderr.contains(" stored; "), "{name} said {stderr}");
+    }
+    server.stop();
+}
+
+#[test]
+fn unusable_server_is_reported_before_any_file_is_created() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &["--token", "right"]);
+    let file = dir.path().join("lines");
+    std::fs::write(&file, VALID_LINES).expect("a file");
+    let (input, export_path) = (file.to_str().expect("UTF-8"), dir.path().join("made"));
+    let output = export_path.to_str().expect("UTF-8");
+    let address = server.url.trim_start_matches("http://");
+    let cases = [
+        ([address, "right"], 2, "has no scheme; write it as http://"),
+        (["http://127.0.0.1:1", "right"], 7, "start one with `kvstore serve`"),
+        ([&server.url, "wrong"], 2, "give the server's token in KVSTORE_TOKEN"),
+    ];
+    for ([url, token], exit, advice) in cases {
+        for subcommand in [["import", input], ["export", output]] {
+            let result =
+                run(kvstore(&[&subcommand[..], &["--url", url, "--token", token]].concat()), b"");
+            expect_exit(&result, exit);
+            assert!(
+                text(&result.stderr).contains(advice),
+                "{subcommand:?} at {url} said {}",
+                text(&result.stderr)
+            );
+        }
+        assert_eq!(
+            std::fs::read_dir(dir.path()).expect("the folder").count(),
+            2,
+            "a file was made beside the data and the input"
+        );
+    }
+    server.stop();
+}

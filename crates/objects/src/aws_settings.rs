@@ -1,0 +1,102 @@
+//! The variables of AWS's tools, as values: keys, roles, endpoint, region. Must not read the environment itself.
+
+use std::{collections::BTreeMap, fmt};
+
+use url::Url;
+
+use crate::location::LocationError;
+
+const VARIABLES: &[&str] = &[
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AWS_ENDPOINT_URL_STS",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+    "AWS_CA_BUNDLE",
+    "AWS_SERVER_SIDE_ENCRYPTION",
+    "AWS_SSE_KMS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_ROLE_ARN",
+    "AWS_ROLE_SESSION_NAME",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+    "AWS_METADATA_ENDPOINT",
+    "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+    "AWS_EC2_METADATA_DISABLED",
+    "https_proxy",
+    "HTTPS_PROXY",
+    "no_proxy",
+    "NO_PROXY",
+];
+
+/// How object storage is reached, and with which credentials. A directory needs none of it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct AwsSettings(BTreeMap<&'static str, String>);
+
+impl AwsSettings {
+    /// Takes the variables that `lookup` knows. White space around a value is dropped, such as the CR of a file written on Windows,
+    /// and an empty variable is not set. Values are checked by [`open`](crate::open).
+    pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
+        let values =
+            VARIABLES.iter().filter_map(|&name| Some((name, lookup(name)?.trim().to_owned())));
+        Self(values.filter(|(_, value)| !value.is_empty()).collect())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        debug_assert!(VARIABLES.contains(&name), "{name} is not read");
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The first of some variables that is set, with its name.
+    pub(crate) fn first(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+        names.iter().find_map(|&name| Some((name, self.get(name)?)))
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, LocationError> {
+        match self.get(name).map(str::to_ascii_lowercase).as_deref() {
+            Some("true" | "1" | "yes" | "on") => Ok(true),
+            Some("false" | "0" | "no" | "off") | None => Ok(false),
+            Some(other) => {
+                Err(LocationError::new(format!("{name} is {other:?}; give true or false")))
+            }
+        }
+    }
+
+    /// The first of some variables that is set, as a URL.
+    pub(crate) fn url(&self, names: &[&'static str]) -> Result<Option<Url>, LocationError> {
+        let Some((name, text)) = self.first(names) else { return Ok(None) };
+        let url = Url::parse(text).ok().filter(|url| {
+            matches!(url.scheme(), "http" | "https")
+                && !url.authority().contains('@')
+                && url.as_str().parse::<http::Uri>().is_ok()
+        });
+        url.map(Some).ok_or_else(|| {
+            LocationError::new(format!(
+                "{name} is no address; give https://HOST or http://HOST:PORT, without a password"
+            ))
+        })
+    }
+}
+
+/// Names alone: addresses, too, can hold passwords.
+impl fmt::Debug for AwsSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Access").field(&self.0.keys()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_shows_no_value() {
+        let shown = format!("{:?}", AwsSettings::from_variables(|_| Some("hidden".into())));
+        assert!(shown.contains("AWS_SECRET_ACCESS_KEY") && !shown.contains("hidden"), "{shown}");
+    }
+}

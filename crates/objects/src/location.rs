@@ -1,0 +1,157 @@
+//! The address of an archive: a path in a bucket, or a directory. Parsing alone; no I/O.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+};
+
+const SYNTAX_HINT: &str = "give s3://BUCKET/PATH, or a directory";
+const BUCKET_NAME_BYTES_MAX: usize = 255;
+
+/// Where an archive is kept. Spellings that differ in a closing slash are equal, and are shown alike.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ArchiveLocation(pub(crate) LocationTarget);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LocationTarget {
+    Directory(PathBuf),
+    Bucket { name: String, prefix: object_store::path::Path },
+}
+
+/// A place, or a variable that it needs, can't be used. The text says what to correct.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LocationError(String);
+
+impl LocationError {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+}
+
+impl ArchiveLocation {
+    /// The directory as it was given, which may be relative.
+    #[must_use]
+    pub fn directory(&self) -> Option<&Path> {
+        match &self.0 {
+            LocationTarget::Directory(path) => Some(path),
+            LocationTarget::Bucket { .. } => None,
+        }
+    }
+}
+
+impl From<&Path> for ArchiveLocation {
+    fn from(directory: &Path) -> Self {
+        Self(LocationTarget::Directory(directory.components().collect()))
+    }
+}
+
+impl FromStr for ArchiveLocation {
+    type Err = LocationError;
+
+    fn from_str(text: &str) -> Result<Self, LocationError> {
+        let scheme = text
+            .trim_start()
+            .split_once(':')
+            .filter(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
+        match scheme.map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest.strip_prefix("//"))) {
+            _ if text.trim().is_empty() => {
+                Err(LocationError(format!("the place is empty; {SYNTAX_HINT}")))
+            }
+            Some((scheme, Some(rest))) => match &*scheme {
+                "s3" => parse_bucket_location(rest.trim_end()),
+                "http" | "https" => Err(LocationError(format!(
+                    "the address of the object storage belongs in AWS_ENDPOINT_URL; {SYNTAX_HINT}"
+                ))),
+                _ => Err(LocationError(format!("{scheme}:// is not supported; {SYNTAX_HINT}"))),
+            },
+            Some((scheme, None)) if scheme == "s3" => {
+                Err(LocationError(format!("`s3:` needs two slashes; {SYNTAX_HINT}")))
+            }
+            _ => Ok(Path::new(text).into()),
+        }
+    }
+}
+
+impl fmt::Display for ArchiveLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            LocationTarget::Directory(path) => path.display().fmt(f),
+            LocationTarget::Bucket { name, prefix } if prefix.is_root() => write!(f, "s3://{name}"),
+            LocationTarget::Bucket { name, prefix } => write!(f, "s3://{name}/{prefix}"),
+        }
+    }
+}
+
+fn parse_bucket_location(address: &str) -> Result<ArchiveLocation, LocationError> {
+    let (name, path) = address.split_once('/').unwrap_or((address, ""));
+    // The text is not repeated: it may hold a secret.
+    if name.contains([':', '@']) || path.contains('?') {
+        return Err(LocationError::new(
+            "a place is s3://BUCKET/PATH alone; keys, host and region belong in AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION",
+        ));
+    }
+    if name.is_empty() {
+        return Err(LocationError(format!("the bucket is missing; {SYNTAX_HINT}")));
+    }
+    let is_valid_name = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    if !is_valid_name || name.len() > BUCKET_NAME_BYTES_MAX {
+        return Err(LocationError(format!(
+            "{name:?} is no name of a bucket, which has letters, digits, dots and hyphens"
+        )));
+    }
+    let prefix = object_store::path::Path::parse(path).ok().filter(|_| !path.starts_with('/'));
+    let prefix = prefix.ok_or_else(|| {
+        LocationError(format!(
+            "the path {path:?} has an empty part, `.`, `..` or a control character"
+        ))
+    })?;
+    Ok(ArchiveLocation(LocationTarget::Bucket { name: name.to_owned(), prefix }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_is_displayed_in_canonical_form() {
+        for (input, displayed, is_directory) in [
+            ("s3://my-bucket/orders", "s3://my-bucket/orders", false),
+            ("S3://my-bucket/a/b c/\r", "s3://my-bucket/a/b c", false),
+            ("s3://my-bucket/", "s3://my-bucket", false),
+            ("/mnt//archive/", "/mnt/archive", true),
+            ("archive:2026", "archive:2026", true),
+            ("./s3://x", "./s3:/x", true),
+        ] {
+            let location: ArchiveLocation = input.parse().unwrap();
+            assert_eq!(
+                (&*location.to_string(), location.directory().is_some()),
+                (displayed, is_directory),
+                "{input}"
+            );
+            assert_eq!(displayed.parse(), Ok(location));
+        }
+    }
+
+    #[test]
+    fn invalid_location_is_rejected_with_a_reason() {
+        for (input, cause) in [
+            ("", "is empty"),
+            ("gs://bucket/path", "gs:// is not supported"),
+            ("https://storage.example/bucket", "AWS_ENDPOINT_URL"),
+            ("s3:/bucket", "two slashes"),
+            ("s3:///path", "bucket is missing"),
+            ("s3://my bucket", "no name of a bucket"),
+            ("s3://../x", "no name of a bucket"),
+            ("s3://key:hidden@bucket/path", "AWS_SECRET_ACCESS_KEY"),
+            ("s3://bucket/path?secret=hidden", "AWS_SECRET_ACCESS_KEY"),
+            ("s3://bucket//path", "empty part"),
+            ("s3://bucket/a/../b", "`..`"),
+        ] {
+            let error = input.parse::<ArchiveLocation>().unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains("hidden"), "{input}: {error}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The mark of JSON values that PostgreSQL and Redis hold: their media type names the revision that it was written for.
+//!
+//! Nodes of an earlier version on the same database write a value and leave the media type beside it as it was. JSON stands in answers as
+//! it is, so what only claims to be JSON would make them unreadable. A type with another revision, or with none, is proven by the bytes;
+//! all others need no look. Versions that know no mark read it as a parameter, which JSON's type does not keep.
+
+use std::borrow::Cow;
+
+use kvstore_types::{MediaType, MediaTypeError, Revision};
+use serde_json::value::RawValue;
+
+const TAGGED_JSON_PREFIX: &str = "application/json;revision=";
+
+/// The text to keep beside a value of this revision.
+pub(crate) fn tagged_media_type(media_type: &MediaType, revision: Revision) -> Cow<'_, str> {
+    if media_type.is_json() {
+        format!("{TAGGED_JSON_PREFIX}{revision}").into()
+    } else {
+        media_type.as_str().into()
+    }
+}
+
+/// Whether the bytes of a value decide if it is JSON.
+pub(crate) fn needs_verification(stored: &str, revision: Revision) -> bool {
+    let tagged_revision =
+        stored.strip_prefix(TAGGED_JSON_PREFIX).and_then(|number| number.parse().ok());
+    tagged_revision != Some(revision.0)
+        && MediaType::new(stored).is_ok_and(|media_type| media_type.is_json())
+}
+
+/// The media type of a value, from the text beside it. Without the value it is what the text says.
+pub(crate) fn media_type_of(
+    stored: &str,
+    revision: Revision,
+    value: Option<&[u8]>,
+) -> Result<Option<MediaType>, MediaTypeError> {
+    let media_type = MediaType::new(stored)?;
+    let is_mislabeled =
+        value.is_some_and(|value| needs_verification(stored, revision) && !is_json(value));
+    Ok((!is_mislabeled).then_some(media_type))
+}
+
+fn is_json(value: &[u8]) -> bool {
+    serde_json::from_slice::<&RawValue>(value).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_type_without_matching_revision_is_verified_by_parsing() {
+        let (json, current, before) = (MediaType::json(), Revision(17), Revision(1));
+        for (stored, value, expected) in [
+            (tagged_media_type(&json, current), "no look is taken", Some(&json)),
+            (tagged_media_type(&json, before), "text", None),
+            (tagged_media_type(&json, before), " {\"a\": 1.10} ", Some(&json)),
+            (MediaType::JSON.into(), "text", None),
+            (MediaType::JSON.into(), "", None),
+            (MediaType::JSON.into(), "[1] 2", None),
+            (MediaType::JSON.into(), "[1]", Some(&json)),
+        ] {
+            let found = media_type_of(&stored, current, Some(value.as_bytes()));
+            assert_eq!(found.as_ref().map(Option::as_ref), Ok(expected), "{value:?} as {stored}");
+        }
+        assert_eq!(
+            media_type_of(MediaType::JSON, current, Some(b"\"\xff\"")),
+            Ok(None),
+            "JSON is text"
+        );
+        assert_eq!(
+            MediaType::new(&tagged_media_type(&json, current)),
+            Ok(json),
+            "as versions without marks read it"
+        );
+        let png = MediaType::new("image/png").expect("a media type");
+        assert_eq!(
+            media_type_of(&tagged_media_type(&png, current), before, Some(b"x")),
+            Ok(Some(png)),
+            "others have no mark"
+        );
+    }
+}

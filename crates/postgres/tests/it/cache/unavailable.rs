@@ -1,0 +1,115 @@
+//! What is given as Redis and is none, or lets nobody in: no error reaches a client.
+
+use std::time::{Duration, Instant};
+
+use kvstore_postgres::{CacheConfig, open_cached};
+use kvstore_storage::OpenError;
+use tokio::{io::AsyncReadExt, net::TcpListener};
+
+use super::{
+    backing_store::MemoryBackingStore,
+    node::CacheNode,
+    redis::{redis_command, start},
+};
+
+/// Reads and writes while there is no cache, and none of it takes long.
+async fn assert_serves_without_cache(url: &str) {
+    let backing_store = MemoryBackingStore::new();
+    let node = CacheNode::start(&backing_store, url);
+    let started = Instant::now();
+    for _ in 0..50 {
+        node.put("k", "v").await;
+        assert_eq!(node.value("k").await.as_deref(), Some("v"));
+    }
+    assert!(started.elapsed() < Duration::from_millis(2_500), "it took {:?}", started.elapsed());
+    node.wait_for_state("off").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serves_without_cache_if_redis_port_is_closed() {
+    assert_serves_without_cache(&format!(
+        "redis://127.0.0.1:{}",
+        kvstore_testkit::free_port().expect("a port")
+    ))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serves_without_cache_if_password_is_wrong() {
+    let redis = start(&["--requirepass", "secret"]);
+    assert_serves_without_cache(&redis.url()).await;
+    assert_serves_without_cache(&redis.url().replace("redis://", "redis://:wrong@")).await;
+    let backing_store = MemoryBackingStore::new();
+    CacheNode::ready(&backing_store, &redis.url().replace("redis://", "redis://:secret@")).await;
+}
+
+/// Each write took a second more: its mark failed, and it waited for leases.
+#[tokio::test(flavor = "multi_thread")]
+async fn serves_without_cache_if_redis_is_in_cluster_mode() {
+    // By itself it takes the port 10,000 above its own, which an outgoing connection may have.
+    let cluster_port = kvstore_testkit::free_port().expect("a port").to_string();
+    assert_serves_without_cache(
+        &start(&["--cluster-enabled", "yes", "--cluster-port", &cluster_port]).url(),
+    )
+    .await;
+}
+
+/// What docs/operations/postgres.md lists is enough. A user who may use fewer keys is found out before the first write.
+#[tokio::test(flavor = "multi_thread")]
+async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
+    let redis = start(&[]);
+    let page = include_str!("../../../../../docs/operations/postgres.md");
+    let listed = page
+        .lines()
+        .find_map(|line| line.strip_prefix("ACL SETUSER kvstore "))
+        .expect("the user's line");
+    for (name, rules) in [("whole", listed.to_owned()), ("fewer", listed.replace("~kvm:* ", ""))] {
+        assert_eq!(name == "whole", rules == listed, "the line names the keys of marks");
+        let arguments: Vec<_> =
+            ["ACL", "SETUSER", name].into_iter().chain(rules.split(' ')).collect();
+        redis_command::<()>(&redis, &arguments).await;
+    }
+    let url = |name: &str| redis.url().replace("redis://", &format!("redis://{name}:secret@"));
+    let backing_store = MemoryBackingStore::new();
+    let node = CacheNode::ready(&backing_store, &url("whole")).await;
+    node.put("k", "v").await;
+    assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
+    assert_serves_without_cache(&url("fewer")).await;
+}
+
+/// It takes connections, and answers everything with the same bytes, or with nothing.
+async fn listen(reply: &'static [u8]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("redis://{}", listener.local_addr().expect("an address"));
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut bytes = [0; 1_024];
+                while stream.read(&mut bytes).await.is_ok_and(|read| read > 0) {
+                    tokio::io::AsyncWriteExt::write_all(&mut stream, reply).await.ok();
+                }
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serves_without_cache_if_server_is_not_redis() {
+    assert_serves_without_cache(&listen(b"HTTP/1.1 400 Bad Request\r\n\r\n").await).await;
+    assert_serves_without_cache(&listen(b"+OK\r\n").await).await;
+    assert_serves_without_cache(&listen(b"").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_redis_url_is_rejected() {
+    for url in
+        ["", "redis", "http://127.0.0.1", "redis://127.0.0.1/x", "rediss://127.0.0.1/#insecure"]
+    {
+        let error = open_cached(MemoryBackingStore::new(), &CacheConfig::new(url)).err();
+        let Some(OpenError::Cache(reason)) = error else {
+            panic!("{url:?} was taken, or gave {error:?}")
+        };
+        assert!(!reason.is_empty());
+    }
+}

@@ -1,0 +1,59 @@
+//! A map with limits on entries and bytes that evicts the least recently used entry. Unlike the usual cache libraries, it never evicts a
+//! new entry first, which matters because a client uses a script or a cursor right after it was stored.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::Hash,
+};
+
+pub(crate) struct LruCache<K, V> {
+    /// Each value with the number of its last use.
+    values: HashMap<K, (V, u64)>,
+    /// The keys by their last use, each with the bytes of its value.
+    order: BTreeMap<u64, (K, usize)>,
+    uses: u64,
+    bytes: usize,
+    entries_max: usize,
+    bytes_max: usize,
+}
+
+impl<K: Hash + Eq + Clone, V: Clone> LruCache<K, V> {
+    pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
+        Self {
+            values: HashMap::new(),
+            order: BTreeMap::new(),
+            uses: 0,
+            bytes: 0,
+            entries_max,
+            bytes_max,
+        }
+    }
+
+    pub(crate) fn get(&mut self, key: &K) -> Option<V> {
+        let (value, last_use) = self.values.get_mut(key)?;
+        self.uses += 1;
+        let entry = self.order.remove(&std::mem::replace(last_use, self.uses))?;
+        self.order.insert(self.uses, entry);
+        Some(value.clone())
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
+        self.uses += 1;
+        let replaced = self
+            .values
+            .insert(key.clone(), (value, self.uses))
+            .and_then(|(_, last_use)| self.order.remove(&last_use));
+        self.bytes = self.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);
+        self.order.insert(self.uses, (key, bytes));
+        while (self.order.len() > self.entries_max || self.bytes > self.bytes_max)
+            && let Some((_, (oldest, bytes))) = self.order.pop_first()
+        {
+            self.values.remove(&oldest);
+            self.bytes -= bytes;
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::new(self.entries_max, self.bytes_max);
+    }
+}

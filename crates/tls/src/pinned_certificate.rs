@@ -1,0 +1,80 @@
+//! The server beside the client, which is reached by an address that its certificate may not have: it is known by its file, or not at all.
+
+use std::{path::Path, sync::Arc};
+
+use rustls::{
+    CertificateError, ClientConfig, Error,
+    client::danger::{ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
+};
+
+use crate::{
+    policy::{CertificatePolicy, with_policy},
+    provider, read_pem,
+    verifier::{TrustSource, client_config, verifier},
+};
+
+/// Settings that take the first certificate in a file, and those that `ca_file` vouches for.
+pub fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+    let pem = read_pem(path).map_err(|error| error.to_string());
+    let certificate =
+        pem.and_then(|pem| CertificateDer::from_pem_slice(&pem).map_err(|error| error.to_string()));
+    match (certificate, ca_file.map(TrustSource::File)) {
+        (Ok(certificate), trust) => config_accepting(AcceptedCertificates::Pinned(
+            certificate,
+            trust.map(verifier).transpose()?,
+        )),
+        (Err(_), Some(trust)) => client_config(trust),
+        (Err(error), None) => {
+            Err(format!("the certificate {} can't be used: {error}", path.display()))
+        }
+    }
+}
+
+/// Settings that take any certificate. Nothing secret may be sent with them.
+pub fn unverified() -> Result<ClientConfig, String> {
+    config_accepting(AcceptedCertificates::Any)
+}
+
+fn config_accepting(accepted: AcceptedCertificates) -> Result<ClientConfig, String> {
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
+    Ok(builder
+        .dangerous()
+        .with_custom_certificate_verifier(with_policy(LocalServerVerifier { accepted }))
+        .with_no_client_auth())
+}
+
+#[derive(Debug)]
+enum AcceptedCertificates {
+    Pinned(CertificateDer<'static>, Option<Arc<dyn ServerCertVerifier>>),
+    Any,
+}
+
+#[derive(Debug)]
+struct LocalServerVerifier {
+    accepted: AcceptedCertificates,
+}
+
+impl CertificatePolicy for LocalServerVerifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match &self.accepted {
+            AcceptedCertificates::Any => Ok(ServerCertVerified::assertion()),
+            AcceptedCertificates::Pinned(pinned, _) if certificate == pinned => {
+                Ok(ServerCertVerified::assertion())
+            }
+            AcceptedCertificates::Pinned(_, Some(ca_verifier)) => {
+                ca_verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
+            }
+            AcceptedCertificates::Pinned(_, None) => Err(CertificateError::UnknownIssuer.into()),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Entries as rows of CSV: the value in one cell, or each member of a document in a column of its own.
+//!
+//! The last column says what an import needs to undo guards and a spreadsheet's respelling of numbers (`transfer/table/`).
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use csv::{QuoteStyle, Terminator, WriterBuilder};
+
+use super::{
+    columns::Columns,
+    line::{ExportLine, LineContent},
+};
+use crate::{
+    json::{self, RawFields},
+    limits::SPREADSHEET_CELL_UNITS_MAX,
+    table::{
+        RESERVED_PREFIX,
+        csv_escape::EscapedCell,
+        field, length,
+        number::{DecimalSeparator, is_number, is_plain, is_quantity},
+    },
+};
+
+/// The columns after the key and the members.
+const LAST_COLUMNS: [&str; 5] = ["value", "encoding", "content_type", "expires_at", "guard"];
+
+/// How rows are written.
+pub(super) struct CsvLayout {
+    pub(super) delimiter: u8,
+    pub(super) decimal: DecimalSeparator,
+    /// Whether it begins with a byte order mark.
+    pub(super) has_bom: bool,
+    pub(super) columns: Option<Columns>,
+}
+
+impl CsvLayout {
+    /// Appends the header.
+    pub(super) fn write_header(&self, out: &mut Vec<u8>) {
+        if self.has_bom {
+            out.extend_from_slice("\u{feff}".as_bytes());
+        }
+        let mut cells = vec!["key".to_owned()];
+        cells.extend(self.fields().iter().map(|name| {
+            let lower = name.to_lowercase();
+            if lower == "key" || lower.starts_with(RESERVED_PREFIX) {
+                EscapedCell::from_literal(name)
+            } else {
+                EscapedCell::from_text(name)
+            }
+            .text
+        }));
+        let prefix = if self.columns.is_some() { RESERVED_PREFIX } else { "" };
+        cells.extend(LAST_COLUMNS.map(|name| format!("{prefix}{name}")));
+        self.write(&cells, out);
+    }
+
+    /// Turns a line of JSON, as an export writes it, into a row.
+    pub(super) fn write_row(&self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
+        let ExportLine { key, content, content_type, expires_at } = ExportLine::parse(line)?;
+        let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
+        let mut cells = vec![guard.key(&key)];
+        if let Some((fields, notes)) = self.field_cells(&content) {
+            cells.extend(fields);
+            cells.extend([String::new(), String::new(), String::new()]);
+            guard.hints.extend(notes);
+        } else {
+            cells.resize(1 + self.fields().len(), String::new());
+            let content = spreadsheet_safe(content);
+            cells.push(guard.value(&content, self.decimal));
+            cells.push(if matches!(content, LineContent::Base64(_)) {
+                "base64".to_owned()
+            } else {
+                String::new()
+            });
+            cells.push(
+                guard.cell(
+                    "content_type",
+                    EscapedCell::from_text(&content_type.unwrap_or_default()),
+                ),
+            );
+        }
+        cells.push(expires_at.unwrap_or_default());
+        cells.push(EscapedCell::from_json(&guard.hints.join(" ")).text);
+        self.write(&cells, out);
+        Ok(())
+    }
+
+    fn fields(&self) -> &[String] {
+        self.columns.as_ref().map_or(&[], Columns::names)
+    }
+
+    /// The cells of a document's members, and its notes; `None` where they would not give the document again.
+    fn field_cells(&self, content: &LineContent) -> Option<(Vec<String>, Option<String>)> {
+        let (Some(columns), LineContent::Document(document)) = (&self.columns, content) else {
+            return None;
+        };
+        let RawFields(fields) = RawFields::parse(document).filter(|fields| !fields.0.is_empty())?;
+        let mut cells = vec![None; columns.names().len()];
+        let mut notes = Vec::new();
+        for (name, member) in &fields {
+            let cell =
+                field::write(member.get(), self.decimal).filter(|cell| !is_too_long(&cell.text))?;
+            if cell.needs_hint {
+                notes.push((name.as_str(), member.get()));
+            }
+            if cells.get_mut(columns.position(name)?)?.replace(cell.text).is_some() {
+                return None;
+            }
+        }
+        let notes = (!notes.is_empty()).then(|| json::object(notes));
+        (!notes.as_deref().is_some_and(is_too_long))
+            .then(|| (cells.into_iter().map(Option::unwrap_or_default).collect(), notes))
+    }
+
+    fn write(&self, cells: &[String], out: &mut Vec<u8>) {
+        let mut builder = WriterBuilder::new();
+        builder
+            .buffer_capacity(256)
+            .delimiter(self.delimiter)
+            .quote_style(QuoteStyle::Necessary)
+            .terminator(Terminator::CRLF);
+        let mut writer = builder.from_writer(out);
+        // Writing to a Vec can't fail.
+        let _ = writer.write_record(cells);
+        let _ = writer.flush();
+    }
+}
+
+/// The words of a row's last cell.
+struct GuardColumn {
+    hints: Vec<String>,
+    /// With a column for each member, every apostrophe in a guard's place is one, and none is named.
+    lists_escapes: bool,
+}
+
+impl GuardColumn {
+    fn key(&mut self, key: &str) -> String {
+        if is_number(key) && is_plain(key) && !key.contains(['-', '.']) {
+            return key.to_owned();
+        }
+        let cell = self.cell(
+            "key",
+            if key.trim() == key {
+                EscapedCell::from_text(key)
+            } else {
+                EscapedCell::from_literal(key)
+            },
+        );
+        self.hints.extend(key.contains('\r').then(|| format!("key-length:{}", length(key))));
+        cell
+    }
+
+    fn value(&mut self, content: &LineContent, decimal: DecimalSeparator) -> String {
+        let (text, cell) = match content {
+            LineContent::Document(document) if is_number(document.trim_ascii()) => {
+                let number = document.trim_ascii();
+                self.hints.extend((!is_plain(number)).then(|| format!("value:{number}")));
+                return decimal.write(number);
+            }
+            LineContent::Text(text) if is_quantity(text) => {
+                let cell = decimal.write(text);
+                self.hints
+                    .extend((!is_plain(text) || cell != *text).then(|| format!("value:{text}")));
+                return cell;
+            }
+            LineContent::Document(document) => (document, EscapedCell::from_json(document)),
+            LineContent::Text(text) | LineContent::Base64(text) => {
+                (text, EscapedCell::from_text(text))
+            }
+        };
+        let cell = self.cell("value", cell);
+        self.hints.extend(is_too_long(&cell).then(|| format!("value-length:{}", length(text))));
+        cell
+    }
+
+    fn cell(&mut self, name: &str, cell: EscapedCell) -> String {
+        self.hints.extend((self.lists_escapes && cell.has_leading_escape).then(|| name.to_owned()));
+        self.hints.extend(
+            (self.lists_escapes && cell.has_inner_escapes).then(|| format!("{name}-inner")),
+        );
+        cell.text
+    }
+}
+
+/// Spreadsheets drop CR and NUL.
+fn spreadsheet_safe(content: LineContent) -> LineContent {
+    match content {
+        LineContent::Document(text) | LineContent::Text(text) if text.contains(['\r', '\0']) => {
+            LineContent::Base64(STANDARD.encode(text))
+        }
+        content => content,
+    }
+}
+
+fn is_too_long(cell: &str) -> bool {
+    cell.len() > SPREADSHEET_CELL_UNITS_MAX && length(cell) > SPREADSHEET_CELL_UNITS_MAX
+}

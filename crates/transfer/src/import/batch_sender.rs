@@ -1,0 +1,255 @@
+//! Concurrent sending of an import: takes batches from the source's thread and sends them, some at a time. Batches that share a key are
+//! sent one after the other, so that of two lines with the same key the later one wins.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Context, anyhow};
+use foldhash::HashSet;
+use kvstore_client::Client;
+use tokio::{sync::mpsc::Receiver, task::JoinSet};
+
+use super::{
+    batcher::{ImportBatch, OnInvalid, ReaderMessage},
+    send::{RetryingSender, SendError, SendResult},
+    state::{ImportState, ImportTotals},
+};
+use crate::{
+    amount::ProgressAmount,
+    frontend::{Frontend, ProgressReporter},
+    limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_ERRORS_SHOWN_MAX},
+    resume_file::ResumeFile,
+    retry::OutageTracker,
+};
+
+/// How often progress is shown and the state saved.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How an import ended that did not fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImportOutcome {
+    Done(ImportTotals),
+    /// By a signal.
+    Interrupted(ImportTotals),
+}
+
+/// Sends batches.
+pub(super) struct BatchSender {
+    sender: Arc<RetryingSender>,
+    state: ImportState,
+    file: Option<ResumeFile>,
+    progress: Box<dyn ProgressReporter>,
+    in_flight: JoinSet<(u64, Box<ImportBatch>, Result<SendResult, SendError>)>,
+    in_flight_max: usize,
+    /// Keys of the batches under way.
+    keys: HashSet<u64>,
+    /// Batches that are stored while one before them is not, by their numbers, each with the count of what the server refused of it.
+    completed_early: BTreeMap<u64, (Box<ImportBatch>, u64)>,
+    next: u64,
+    stored_up_to: u64,
+    invalid_count: u64,
+    read: u64,
+    failure: Option<anyhow::Error>,
+}
+
+impl BatchSender {
+    pub(super) fn new(
+        client: Client,
+        outage: OutageTracker,
+        on_invalid: OnInvalid,
+        state: ImportState,
+        file: Option<ResumeFile>,
+        progress: Box<dyn ProgressReporter>,
+    ) -> Self {
+        let restores = state.restores();
+        // A restored batch expects what the one before it was answered with.
+        let in_flight_max = if restores { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
+        let sender = RetryingSender::new(
+            client,
+            outage,
+            on_invalid,
+            state.name.clone(),
+            restores.then_some(state.applied_revision),
+        );
+        Self {
+            sender: Arc::new(sender),
+            state,
+            file,
+            progress,
+            in_flight: JoinSet::new(),
+            in_flight_max,
+            keys: HashSet::default(),
+            completed_early: BTreeMap::new(),
+            next: 0,
+            stored_up_to: 0,
+            invalid_count: 0,
+            read: 0,
+            failure: None,
+        }
+    }
+
+    /// Runs until the source is at its end and all is stored, or something fails.
+    pub(super) async fn run(
+        &mut self,
+        mut source: Receiver<ReaderMessage>,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<ImportOutcome> {
+        self.save()?;
+        let mut signals = frontend.register_signals().context("signals can't be caught")?;
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+        let mut waiting: Option<Box<ImportBatch>> = None;
+        let mut end: Option<anyhow::Result<ImportTotals>> = None;
+        let mut interrupted = false;
+        let mut interrupted_again = false;
+        while !interrupted_again {
+            let is_stopping = interrupted || self.failure.is_some();
+            if !is_stopping && waiting.as_ref().is_some_and(|batch| self.can_start(batch)) {
+                self.start(waiting.take());
+            }
+            let can_receive = !is_stopping && waiting.is_none() && end.is_none();
+            if self.in_flight.is_empty() && (is_stopping || (end.is_some() && waiting.is_none())) {
+                break;
+            }
+            tokio::select! {
+                biased;
+                _ = signals.next() => {
+                    interrupted_again = interrupted;
+                    interrupted = true;
+                    // Those who wait for a server that is gone need not wait on.
+                    self.sender.stop.cancel();
+                }
+                Some(done) = self.in_flight.join_next() => self.on_batch_finished(done?, frontend)?,
+                message = source.recv(), if can_receive => match message {
+                    Some(ReaderMessage::ImportBatch(batch)) => waiting = Some(batch),
+                    Some(ReaderMessage::Invalid { location, reason }) => self.report_invalid(&location, &reason),
+                    Some(ReaderMessage::Note(text)) => self.progress.teller().say(&text),
+                    Some(ReaderMessage::End(result)) => end = Some(result),
+                    None => end = Some(Err(anyhow!("the thread that reads the input ended"))),
+                },
+                _ = ticks.tick() => {
+                    self.show_progress();
+                    self.save()?;
+                }
+            }
+        }
+        self.finish(end, interrupted)
+    }
+
+    fn finish(
+        &mut self,
+        end: Option<anyhow::Result<ImportTotals>>,
+        interrupted: bool,
+    ) -> anyhow::Result<ImportOutcome> {
+        let amount = self.amount();
+        self.progress.end(amount);
+        self.save()?;
+        if self.invalid_count > IMPORT_ERRORS_SHOWN_MAX {
+            let more = self.invalid_count - IMPORT_ERRORS_SHOWN_MAX;
+            self.progress.teller().say(&format!("{more} more could not be stored"));
+        }
+        if let Some(failure) = self.failure.take() {
+            return Err(failure);
+        }
+        match end {
+            Some(Err(error)) => Err(error),
+            Some(Ok(_)) if !interrupted => Ok(ImportOutcome::Done(self.totals())),
+            _ => Ok(ImportOutcome::Interrupted(self.totals())),
+        }
+    }
+
+    /// Whether no batch was sent: there is nothing to go on with.
+    pub(super) const fn has_sent_nothing(&self) -> bool {
+        self.next == 0 && self.state.offset() == 0
+    }
+
+    /// What is certainly stored, and all before it.
+    pub(super) fn totals(&self) -> ImportTotals {
+        self.state.totals()
+    }
+
+    fn amount(&self) -> ProgressAmount {
+        ProgressAmount { entries: self.totals().entries, bytes: self.read }
+    }
+
+    fn show_progress(&mut self) {
+        let amount = self.amount();
+        self.progress.at(amount);
+    }
+
+    /// Saves the state, if there is a file for it.
+    fn save(&self) -> anyhow::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| self.state.save(file))
+    }
+
+    fn can_start(&self, batch: &ImportBatch) -> bool {
+        self.in_flight.len() < self.in_flight_max
+            && batch.keys.iter().all(|key| !self.keys.contains(key))
+    }
+
+    fn start(&mut self, batch: Option<Box<ImportBatch>>) {
+        let Some(batch) = batch else { return };
+        self.keys.extend(&batch.keys);
+        let number = self.next;
+        self.next += 1;
+        self.send(number, batch);
+    }
+
+    fn send(&mut self, number: u64, batch: Box<ImportBatch>) {
+        let (sender, skipped_lines) =
+            (Arc::clone(&self.sender), self.state.skipped_lines(&batch.range));
+        self.in_flight.spawn(async move {
+            let result = sender.send(&batch, &skipped_lines).await;
+            (number, batch, result)
+        });
+    }
+
+    fn on_batch_finished(
+        &mut self,
+        (number, batch, result): (u64, Box<ImportBatch>, Result<SendResult, SendError>),
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<()> {
+        if let Ok(sent) = &result {
+            for (line, reason) in &sent.rejected {
+                self.report_invalid(&format!("{} {line}", batch.unit), reason);
+            }
+            if sent.needs_resend {
+                self.state.skip_lines(&batch.range, sent.rejected.iter().map(|(line, _)| *line));
+                self.save()?;
+                self.send(number, batch);
+                return Ok(());
+            }
+        }
+        for key in &batch.keys {
+            self.keys.remove(key);
+        }
+        match result {
+            Ok(sent) => {
+                let skipped_lines = self.state.skipped_lines(&batch.range).len();
+                self.state.applied_revision =
+                    self.sender.applied().unwrap_or(self.state.applied_revision);
+                self.completed_early
+                    .insert(number, (batch, (sent.rejected.len() + skipped_lines) as u64));
+                while let Some((batch, rejected)) = self.completed_early.remove(&self.stored_up_to)
+                {
+                    self.stored_up_to += 1;
+                    self.read = batch.read;
+                    self.state.mark_stored(batch.range, batch.totals, rejected);
+                }
+            }
+            // The first that failed is the cause; what failed after it may have been ended by it.
+            Err(SendError::Stopped) => {}
+            Err(failed) if self.failure.is_none() => {
+                self.failure = Some(failed.explain(&batch, frontend));
+                self.sender.stop.cancel();
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    fn report_invalid(&mut self, location: &str, reason: &str) {
+        self.invalid_count += 1;
+        if self.invalid_count <= IMPORT_ERRORS_SHOWN_MAX {
+            self.progress.teller().say(&format!("{location}: {reason}"));
+        }
+    }
+}

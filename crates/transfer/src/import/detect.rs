@@ -1,0 +1,207 @@
+//! Format detection. An object is read to its end before it is judged, so that no form is guessed from one member, and nothing is stored
+//! of an object that is cut off or is the first of many rows.
+
+use std::{
+    io::{BufRead, Read},
+    path::Path,
+};
+
+use anyhow::{Context, anyhow, bail, ensure};
+
+use super::{
+    input::Input,
+    json_reader::{JsonError, JsonReader},
+    objects::{RowSource, path},
+    outline::ObjectOutline,
+    row_options::RowOptions,
+    table::CsvHeader,
+};
+use crate::{limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
+
+/// The format of an import's input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    Ndjson,
+    Etcd,
+    Consul,
+    Map,
+    Csv,
+}
+
+/// A format, with all that its reader needs.
+pub(super) enum DetectedFormat {
+    Lines,
+    IndentedItems,
+    Rows(RowSource),
+    Map,
+    Etcd,
+    Consul,
+    Csv(CsvHeader),
+}
+
+/// Files that are no text, by their first bytes.
+const SIGNATURES: [(&[u8], &str); 5] = [
+    (
+        b"PK\x03\x04",
+        "a workbook, or another ZIP archive: save the sheet as \"CSV UTF-8\", or unpack it",
+    ),
+    (b"\xd0\xcf\x11\xe0", "a workbook: save the sheet as \"CSV UTF-8\""),
+    (
+        b"REDIS00",
+        "a dump of Redis: start a Redis with it, and import from there with --from-redis URL",
+    ),
+    (
+        b"VALKEY0",
+        "a dump of Valkey: start a Valkey with it, and import from there with --from-redis URL",
+    ),
+    (
+        b"SQLite format 3\0",
+        "a database of SQLite: write a table with `sqlite3 -csv -header`, and import that with --key",
+    ),
+];
+const KEY_FIELD_HINT: &str = "name the member with the key, as in --key id";
+
+/// The form of an input, which can be read from its beginning afterwards.
+pub(super) fn detect_format(
+    input: &mut Input,
+    file: &Path,
+    format: Option<Format>,
+    args: &RowOptions,
+) -> anyhow::Result<DetectedFormat> {
+    let first = match format {
+        Some(Format::Etcd | Format::Consul | Format::Ndjson) if args.key.is_none() => None,
+        _ => match input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))? {
+            None if format != Some(Format::Map) => return Ok(DetectedFormat::Lines),
+            first => first,
+        },
+    };
+    let detected = match (format, first) {
+        (Some(Format::Etcd), _) => DetectedFormat::Etcd,
+        (Some(Format::Consul), _) => DetectedFormat::Consul,
+        (Some(Format::Map), _) => input.look_ahead(validate_map)?,
+        (Some(Format::Csv), _) => {
+            input.look_ahead(|reader| detect_from_text(reader, format, args))?
+        }
+        (_, Some(b'{')) => input.look_ahead(|reader| detect_from_object(reader, file, args))?,
+        (None, Some(byte)) if byte != b'[' => {
+            input.look_ahead(|reader| detect_from_text(reader, format, args))?
+        }
+        _ => rows(args, None).unwrap_or(DetectedFormat::Lines),
+    };
+    let (is_csv, has_rows) = (
+        matches!(detected, DetectedFormat::Csv(_)),
+        matches!(detected, DetectedFormat::Csv(_) | DetectedFormat::Rows(_)),
+    );
+    ensure!(
+        is_csv || !args.has_csv_options(),
+        "the input is JSON; --numbers, --delimiter and --decimal are for tables"
+    );
+    ensure!(
+        has_rows || args.key.is_none(),
+        "--key makes documents of rows, which this --format does not have"
+    );
+    ensure!(has_rows || args.prefix.is_none(), "--prefix is for tables, and for rows with --key");
+    Ok(detected)
+}
+
+fn rows(args: &RowOptions, rows_field: Option<&str>) -> Option<DetectedFormat> {
+    Some(DetectedFormat::Rows(RowSource {
+        key: args.key.clone()?,
+        prefix: args.prefix().to_owned(),
+        rows_field: rows_field.map(str::to_owned),
+    }))
+}
+
+fn validate_map(reader: &mut dyn BufRead) -> anyhow::Result<DetectedFormat> {
+    let mut json = JsonReader::new(reader)?;
+    ObjectOutline::default()
+        .read(&mut json, None)
+        .and_then(|()| json.end())
+        .context("the input is not one JSON object of keys and values")?;
+    Ok(DetectedFormat::Map)
+}
+
+fn detect_from_object(
+    reader: &mut dyn BufRead,
+    file: &Path,
+    args: &RowOptions,
+) -> anyhow::Result<DetectedFormat> {
+    let (mut json, mut outline) = (JsonReader::new(reader)?, ObjectOutline::default());
+    let key_field = args.key.as_deref().and_then(|key| path(key).into_iter().next());
+    match outline.read(&mut json, key_field.as_deref()) {
+        Ok(()) => {}
+        // The reader of lines names the fault, and can pass over it.
+        Err(JsonError::Syntax { .. })
+            if key_field.is_none() && (outline.is_item() || outline.resembles_item()) =>
+        {
+            return Ok(DetectedFormat::Lines);
+        }
+        Err(error @ JsonError::Syntax { .. }) => bail!("the input is not JSON: {error}"),
+        Err(error) => return Err(error.into()),
+    }
+    if let Some(rows) = rows(args, outline.rows().filter(|_| !outline.has_key_field)) {
+        return Ok(rows);
+    }
+    // Before anything more is waited for: a pipe may give its next line much later.
+    let items =
+        if outline.spans_lines { DetectedFormat::IndentedItems } else { DetectedFormat::Lines };
+    if outline.is_item() {
+        return Ok(items);
+    }
+    if outline.is_batch() {
+        return Ok(DetectedFormat::Lines);
+    }
+    let is_only_object = json.peek()?.is_none();
+    let has_ndjson_extension = file
+        .extension()
+        .is_some_and(|end| end.eq_ignore_ascii_case("ndjson") || end.eq_ignore_ascii_case("jsonl"));
+    let other = match outline.page_rows() {
+        _ if !is_only_object && outline.is_incomplete_item() => return Ok(items),
+        _ if !is_only_object => bail!(
+            "the input has several objects, and the first has no \"key\" and \"value\": if they are rows, {KEY_FIELD_HINT}; if they are items, \
+             give --format ndjson"
+        ),
+        _ if outline.is_etcd() => return Ok(DetectedFormat::Etcd),
+        Some(name) => format!("a page with rows in {name:?}"),
+        None if outline.resembles_item() => {
+            "an item that lacks its \"key\" or \"value\", or a row".to_owned()
+        }
+        None if has_ndjson_extension && !outline.spans_lines => "a single row".to_owned(),
+        None => return Ok(DetectedFormat::Map),
+    };
+    Err(anyhow!(
+        "the input may be an object of keys and values, or {other}: give --format map for the first, or {KEY_FIELD_HINT}"
+    ))
+}
+
+fn detect_from_text(
+    reader: &mut dyn BufRead,
+    format: Option<Format>,
+    args: &RowOptions,
+) -> anyhow::Result<DetectedFormat> {
+    let mut beginning = Vec::new();
+    reader
+        .take(IMPORT_HEADER_BYTES_MAX as u64)
+        .read_to_end(&mut beginning)
+        .map_err(JsonError::Read)?;
+    if let Some((_, description)) =
+        SIGNATURES.iter().find(|(signature, _)| beginning.starts_with(signature))
+    {
+        bail!("the input is {description}");
+    }
+    let (key, delimiter) = (args.key.as_deref(), args.dialect.delimiter);
+    if let Some(header) = CsvHeader::find(&beginning, key, delimiter) {
+        return Ok(DetectedFormat::Csv(header));
+    }
+    let is_csv = format == Some(Format::Csv) || key.is_some() || args.has_csv_options();
+    let has_items =
+        || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));
+    if is_csv || !has_items() {
+        CsvHeader::explain_missing(&beginning, key, delimiter)?;
+    }
+    ensure!(
+        !is_csv,
+        "the input has no header with two columns at least; name another sign between cells with --delimiter"
+    );
+    Ok(DetectedFormat::Lines)
+}

@@ -1,0 +1,198 @@
+//! `RecordSplitter`: the lines of an input, or the items of a JSON array, one by one and each of
+//! bounded length.
+
+use std::io::{self, BufRead};
+
+use super::{
+    array::{self, ArrayScanner, ScanResult},
+    batcher::Batcher,
+};
+use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
+
+/// A buffer that grew beyond this for one long part is let go after it.
+const BUFFER_RETAINED_BYTES: usize = 1 << 20;
+/// From here on a buffer grows at once to what the longest part takes: doubling would hold it twice.
+const BUFFER_LARGE_BYTES: usize = 1 << 20;
+
+/// Reads an input part by part.
+pub(super) struct RecordSplitter<'r> {
+    reader: &'r mut dyn BufRead,
+    /// What the input consists of here; none before the first look.
+    mode: Option<SplitMode>,
+    /// The bytes of a part, with its line break, or with all that stands before it in an array.
+    raw: Vec<u8>,
+    /// Where its text begins.
+    content_start: usize,
+}
+
+enum SplitMode {
+    Lines,
+    Items(ArrayScanner),
+}
+
+pub(super) enum SplitResult {
+    /// A line or an item.
+    Record,
+    /// A line without a line break.
+    LastLine,
+    /// Too long to be taken, and passed over if that was asked for.
+    TooLong,
+    /// The input ends within an array.
+    Truncated,
+    End,
+}
+
+impl<'r> RecordSplitter<'r> {
+    pub(super) const fn new(reader: &'r mut dyn BufRead) -> Self {
+        Self { reader, mode: None, raw: Vec::new(), content_start: 0 }
+    }
+
+    /// All bytes of the part that was read last.
+    pub(super) fn raw(&self) -> &[u8] {
+        &self.raw
+    }
+
+    /// Its text.
+    pub(super) fn text(&self) -> &[u8] {
+        let text = self.raw.get(self.content_start..).unwrap_or_default();
+        if matches!(self.mode, Some(SplitMode::Items(_))) {
+            array::without_separator(text)
+        } else {
+            text
+        }
+    }
+
+    /// Reads the next part.
+    pub(super) fn next(&mut self, batcher: &mut Batcher) -> io::Result<SplitResult> {
+        if self.raw.capacity() > BUFFER_RETAINED_BYTES {
+            self.raw = Vec::new();
+        }
+        self.raw.clear();
+        self.content_start = 0;
+        loop {
+            let chunk = self.reader.fill_buf()?;
+            if chunk.is_empty() {
+                return Ok(self.at_end());
+            }
+            let found = match &mut self.mode {
+                None => {
+                    self.detect_mode(batcher)?;
+                    continue;
+                }
+                Some(mode) => mode.scan(chunk),
+            };
+            let (bytes, ends) = match found {
+                ScanResult::Incomplete(bytes) => (bytes, false),
+                ScanResult::Item(bytes) => (bytes, true),
+                ScanResult::End(bytes) => {
+                    self.append(bytes)?;
+                    self.close_array(batcher)?;
+                    continue;
+                }
+            };
+            if self.raw.len() + bytes > IMPORT_LINE_BYTES_MAX {
+                return self.skip_record(bytes, ends, batcher);
+            }
+            self.append(bytes)?;
+            if ends {
+                return Ok(SplitResult::Record);
+            }
+        }
+    }
+
+    /// Finds out what the input consists of from here on.
+    fn detect_mode(&mut self, batcher: &mut Batcher) -> io::Result<()> {
+        let is_resuming = batcher.is_resumed() && self.raw.is_empty();
+        let beginning = self.reader.fill_buf()?;
+        let opening = if is_resuming {
+            array::continues_array(beginning).then_some(0)
+        } else {
+            array::opening_len(beginning)
+        };
+        let prefix_len = opening.unwrap_or_else(|| beginning.len() - strip_bom(beginning).len());
+        self.append(prefix_len)?;
+        self.content_start = self.raw.len();
+        if opening.is_some() {
+            batcher.count_as_items();
+        }
+        self.mode =
+            Some(opening.map_or(SplitMode::Lines, |_| SplitMode::Items(ArrayScanner::default())));
+        Ok(())
+    }
+
+    /// Takes what says nothing after an array. Where more follows, it is an input of its own.
+    fn close_array(&mut self, batcher: &mut Batcher) -> io::Result<()> {
+        self.mode = None;
+        loop {
+            let chunk = self.reader.fill_buf()?;
+            let (bytes, available) = (array::closing_len(chunk), chunk.len());
+            if bytes == 0 {
+                return Ok(());
+            }
+            if self.raw.len() + bytes > IMPORT_LINE_BYTES_MAX {
+                batcher.advance(&self.raw);
+                self.raw.clear();
+            }
+            self.append(bytes)?;
+            if bytes < available {
+                return Ok(());
+            }
+        }
+    }
+
+    fn at_end(&mut self) -> SplitResult {
+        match self.mode.replace(SplitMode::Lines) {
+            Some(SplitMode::Items(_)) => SplitResult::Truncated,
+            Some(SplitMode::Lines) if !self.raw.is_empty() => SplitResult::LastLine,
+            _ => SplitResult::End,
+        }
+    }
+
+    /// Keeps the next bytes of the reader's buffer.
+    fn append(&mut self, bytes: usize) -> io::Result<()> {
+        if self.raw.capacity() - self.raw.len() < bytes && self.raw.len() > BUFFER_LARGE_BYTES {
+            self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX - self.raw.len());
+        }
+        self.raw.extend_from_slice(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
+        self.reader.consume(bytes);
+        Ok(())
+    }
+
+    /// Takes the rest of a part that is too long, without keeping it. Where a fault ends the import, it stays where it is.
+    fn skip_record(
+        &mut self,
+        mut bytes: usize,
+        mut ends: bool,
+        batcher: &mut Batcher,
+    ) -> io::Result<SplitResult> {
+        let raw = std::mem::take(&mut self.raw);
+        if batcher.stops_on_invalid() {
+            return Ok(SplitResult::TooLong);
+        }
+        batcher.advance(&raw);
+        drop(raw);
+        loop {
+            batcher.advance(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
+            self.reader.consume(bytes);
+            let chunk = self.reader.fill_buf()?;
+            if ends || chunk.is_empty() {
+                return Ok(SplitResult::TooLong);
+            }
+            (bytes, ends) = match self.mode.get_or_insert(SplitMode::Lines).scan(chunk) {
+                ScanResult::Incomplete(bytes) => (bytes, false),
+                ScanResult::Item(bytes) | ScanResult::End(bytes) => (bytes, true),
+            };
+        }
+    }
+}
+
+impl SplitMode {
+    /// How many of these bytes belong to the part, and whether it ends there.
+    fn scan(&mut self, chunk: &[u8]) -> ScanResult {
+        match self {
+            Self::Lines => memchr::memchr(b'\n', chunk)
+                .map_or(ScanResult::Incomplete(chunk.len()), |at| ScanResult::Item(at + 1)),
+            Self::Items(scanner) => scanner.scan(chunk),
+        }
+    }
+}

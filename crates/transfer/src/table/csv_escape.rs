@@ -1,0 +1,153 @@
+//! Guards: apostrophes that keep a spreadsheet from running a text as a formula (CSV injection), or from converting it.
+//!
+//! A reader may split rows at another separator than the table's, so a formula is looked for after each of them (OWASP, "CSV Injection").
+
+use super::boolean;
+
+const SEPARATORS: [char; 6] = [',', ';', '\t', '\r', '\n', '|'];
+const FORMULA_PREFIXES: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+
+/// A cell with its guards.
+pub(crate) struct EscapedCell {
+    pub(crate) text: String,
+    /// An apostrophe was put before it.
+    pub(crate) has_leading_escape: bool,
+    /// Apostrophes were put behind separators.
+    pub(crate) has_inner_escapes: bool,
+}
+
+impl EscapedCell {
+    /// JSON, or anything else that no spreadsheet converts.
+    pub(crate) fn from_json(text: &str) -> Self {
+        Self::new(text, needs_leading_escape(text))
+    }
+
+    /// A text.
+    pub(crate) fn from_text(text: &str) -> Self {
+        Self::new(text, needs_leading_escape(text) || is_convertible(text))
+    }
+
+    /// A text that gets the first apostrophe in any case.
+    pub(crate) fn from_literal(text: &str) -> Self {
+        Self::new(text, true)
+    }
+
+    fn new(text: &str, has_leading_escape: bool) -> Self {
+        let mut escaped = String::with_capacity(text.len() + 1);
+        let mut has_inner_escapes = false;
+        for (at, segment) in text.split_inclusive(SEPARATORS).enumerate() {
+            if if at == 0 { has_leading_escape } else { is_formula(segment) } {
+                escaped.push('\'');
+                has_inner_escapes |= at > 0;
+            }
+            escaped.push_str(segment);
+        }
+        Self {
+            has_leading_escape: has_leading_escape && !text.is_empty(),
+            text: escaped,
+            has_inner_escapes,
+        }
+    }
+}
+
+/// A cell without the apostrophe before it.
+pub(crate) fn strip_leading_escape(cell: &str) -> &str {
+    cell.strip_prefix('\'').unwrap_or(cell)
+}
+
+/// A cell without the apostrophes that were put behind its separators.
+pub(crate) fn strip_inner_escapes(cell: &str) -> String {
+    let segments = cell.split_inclusive(SEPARATORS).enumerate();
+    segments
+        .map(
+            |(at, segment)| {
+                if at > 0 && is_formula(segment) { strip_leading_escape(segment) } else { segment }
+            },
+        )
+        .collect()
+}
+
+/// A cell without any guard.
+pub(crate) fn unescape(cell: &str) -> String {
+    strip_inner_escapes(strip_leading_escape(cell))
+}
+
+/// Whether a spreadsheet may take a text for a number, a date, a time or a boolean, and save it in another spelling.
+pub(crate) fn is_convertible(text: &str) -> bool {
+    let is_date_word = |word: &str| {
+        let is_prefix_of = |month: &str| {
+            month.get(..word.len()).is_some_and(|first| first.eq_ignore_ascii_case(word))
+        };
+        ["", "e", "t", "am", "pm"].iter().any(|part| part.eq_ignore_ascii_case(word))
+            || (word.len() >= 3 && MONTHS.into_iter().any(is_prefix_of))
+    };
+    boolean(text).is_some()
+        || (text.split(|character: char| !character.is_alphabetic()).all(is_date_word)
+            && text.contains(|character: char| character.is_ascii_digit()))
+}
+
+fn needs_leading_escape(text: &str) -> bool {
+    text.starts_with(['\'', '\t', '\r', '\n'])
+        || text.trim_start_matches([' ', '"']).starts_with(FORMULA_PREFIXES)
+}
+
+/// Whether a piece up to the next separator is a formula, or would be one without its apostrophes. A negative number in JSON is none.
+fn is_formula(segment: &str) -> bool {
+    let text = segment.trim_start_matches('\'').trim_start_matches([' ', '"']);
+    text.starts_with(FORMULA_PREFIXES)
+        && !is_negative_number(text.trim_end_matches(SEPARATORS).trim_end_matches([']', '}']))
+}
+
+fn is_negative_number(text: &str) -> bool {
+    let Some(number) = text.strip_prefix('-') else { return false };
+    let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+    digits.starts_with(|character: char| character.is_ascii_digit())
+        && digits.bytes().all(|character| character.is_ascii_digit() || character == b'.')
+        && !exponent.is_empty()
+        && exponent.bytes().all(|character| character.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_strings_round_trip_and_contain_no_formula() {
+        let characters = ["'", ";", "\n", "=", "-", "1", " ", "\"", "]"];
+        let mut texts = vec![String::new()];
+        for _ in 0..5 {
+            texts = texts
+                .iter()
+                .flat_map(|text| characters.map(|character| format!("{text}{character}")))
+                .collect();
+            for text in &texts {
+                let cell = EscapedCell::from_text(text).text;
+                assert_eq!(&unescape(&cell), text, "{cell:?}");
+                for segment in
+                    cell.split(SEPARATORS).map(|segment| segment.trim_start_matches([' ', '"']))
+                {
+                    assert!(
+                        !segment.starts_with(FORMULA_PREFIXES)
+                            || segment.trim_end_matches(']').parse::<i32>().is_ok(),
+                        "{cell:?}"
+                    );
+                }
+            }
+        }
+    }
+}

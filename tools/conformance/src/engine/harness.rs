@@ -1,0 +1,168 @@
+//! An engine under test: its fixture, the form of a case, and short words for what cases do.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use kvstore_embedded::{Engine, Proposal, ReadTier};
+use kvstore_types::{Applied, Entry, Header, Item, Key, Outcome, Projection, Revision, Timestamp};
+
+use crate::{CaseError, test_store};
+
+/// An engine under test, with data of its own that no other case sees.
+pub trait EngineFixture: Send + Sync + 'static {
+    /// The engine's name, for the report.
+    fn name(&self) -> &str;
+
+    /// Opens the engine: empty at the first call, and with what it kept after that. The one before it was dropped.
+    ///
+    /// # Errors
+    /// It can't be opened.
+    fn open(&self) -> Result<Arc<dyn Engine>, CaseError>;
+
+    /// Whether the engine keeps its contents when it is opened again.
+    fn is_persistent(&self) -> bool;
+
+    /// A path at which nothing is, on the disk that the engine uses; another one at each call.
+    fn new_path(&self) -> PathBuf;
+
+    /// Opens another engine on a checkpoint, which it may move.
+    fn open_checkpoint(&self, path: &Path) -> Result<Arc<dyn Engine>, CaseError>;
+}
+
+/// A case of the engine suite.
+#[derive(Clone, Copy)]
+pub struct EngineCase {
+    /// What the engine must do, as a name.
+    pub name: &'static str,
+    /// The clauses that it holds the engine to.
+    pub clauses: &'static [&'static str],
+    pub(super) run: fn(EngineHarness) -> Result<(), CaseError>,
+}
+
+/// The table of a module's cases.
+macro_rules! engine_cases {
+    ($($name:ident: [$($clause:literal),+]),+ $(,)?) => {
+        pub(super) const CASES: &[$crate::engine::EngineCase] = &[
+            $($crate::engine::EngineCase { name: stringify!($name), clauses: &[$($clause),+], run: $name }),+
+        ];
+    };
+}
+pub(super) use engine_cases;
+
+/// An engine under test, with short words for what cases do to it.
+pub(super) struct EngineHarness {
+    pub(super) engine: Arc<dyn Engine>,
+    /// Last: it has the directory.
+    fixture: Arc<dyn EngineFixture>,
+}
+
+/// The time at which cases begin.
+pub(super) const START: Timestamp = Timestamp::from_micros(1_000_000_000_000_000);
+
+impl EngineHarness {
+    pub(super) fn open(fixture: Arc<dyn EngineFixture>) -> Result<Self, CaseError> {
+        let engine = fixture.open()?;
+        Ok(Self { fixture, engine })
+    }
+
+    pub(super) fn reopen(self) -> Result<Self, CaseError> {
+        let Self { fixture, engine } = self;
+        if !fixture.is_persistent() {
+            return Err(CaseError::Skipped("the engine keeps nothing"));
+        }
+        engine.flush()?;
+        drop(engine);
+        Self::open(fixture)
+    }
+
+    pub(super) fn checkpoint(&self) -> Result<PathBuf, CaseError> {
+        if !self.fixture.is_persistent() {
+            return Err(CaseError::Skipped("the engine keeps nothing"));
+        }
+        let path = self.fixture.new_path();
+        self.engine.checkpoint(&path)?;
+        Ok(path)
+    }
+
+    pub(super) fn open_checkpoint(&self, path: &Path) -> Result<Self, CaseError> {
+        Ok(Self { engine: self.fixture.open_checkpoint(path)?, fixture: Arc::clone(&self.fixture) })
+    }
+
+    pub(super) fn set_meta(&self, name: &str, value: &[u8]) -> Result<(), CaseError> {
+        Ok(self.engine.set_stamp(self.engine.position().stamp, &[(name, value)])?)
+    }
+
+    /// Applies a group of batches, each with its idempotency key if it has one.
+    pub(super) fn apply_group(
+        &self,
+        batches: Vec<(Vec<Item>, Option<&str>)>,
+    ) -> Result<Vec<Outcome>, CaseError> {
+        let apply_group = batches
+            .into_iter()
+            .map(|(items, key)| proposal(items, key))
+            .collect::<Result<Vec<_>, _>>()?;
+        let outcomes = self.engine.apply(&apply_group, START)?;
+        Ok(outcomes.into_iter().collect::<Result<_, _>>()?)
+    }
+
+    /// Applies one batch that must be applied.
+    pub(super) fn apply(&self, items: Vec<Item>) -> Result<Applied, CaseError> {
+        let outcome = self
+            .apply_group(vec![(items, None)])?
+            .pop()
+            .ok_or_else(|| CaseError::Failed("no outcome".into()))?;
+        test_store::applied(outcome)
+    }
+
+    pub(super) fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> Result<Header, CaseError> {
+        let applied = self.apply(vec![test_store::put(key, value)])?;
+        applied
+            .items
+            .first()
+            .and_then(|item| item.header)
+            .ok_or_else(|| CaseError::Failed(format!("a put of {key:?} gave no header")))
+    }
+
+    /// A key as it is at a time; from memory first, as a store reads.
+    pub(super) fn get_at(&self, key: &str, now: Timestamp) -> Result<Option<Entry>, CaseError> {
+        let key = Key::new(key)?;
+        match self.engine.get(&key, Projection::Full, now, ReadTier::Memory) {
+            Err(kvstore_storage::EngineError::WouldBlock) => {
+                Ok(self.engine.get(&key, Projection::Full, now, ReadTier::Disk)?)
+            }
+            from_memory => Ok(from_memory?),
+        }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Result<Option<Entry>, CaseError> {
+        self.get_at(key, START)
+    }
+
+    pub(super) fn value(&self, key: &str) -> Result<Option<Bytes>, CaseError> {
+        Ok(self.get(key)?.and_then(|entry| entry.value))
+    }
+
+    pub(super) fn revision(&self, key: &str) -> Result<Revision, CaseError> {
+        Ok(self.get(key)?.map(|entry| entry.header.revision).unwrap_or_default())
+    }
+
+    /// All entries, at the time of the last write.
+    pub(super) fn contents(&self) -> Result<Vec<Entry>, CaseError> {
+        Ok(self
+            .engine
+            .read_range(
+                &kvstore_types::RangeQuery::of(kvstore_types::KeyRange::all()),
+                START,
+                ReadTier::Disk,
+            )?
+            .value
+            .entries)
+    }
+}
+
+pub(super) fn proposal(items: Vec<Item>, idempotency: Option<&str>) -> Result<Proposal, CaseError> {
+    Ok(Proposal { batch: test_store::batch(items, idempotency)?, headers: None })
+}

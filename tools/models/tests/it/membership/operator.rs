@@ -1,0 +1,188 @@
+//! What the operator does, and what happens to disks. Members are changed by a leader, with a majority of those before and of those after.
+
+use super::{
+    Flaw, InitialState,
+    protocol::{MembershipModel, append, bit, nodes_at},
+    state::{
+        ADDRESSES, AddressSet, CHANGES, IdOrder, IdSet, NodeState, PendingChange, State, Vote, ids,
+    },
+};
+
+/// What the operator asks a leader for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OperatorRequest {
+    Add(u8),
+    Remove(u8),
+    /// A lost node, and the place of a new one.
+    Replace(u8, u8),
+}
+
+impl OperatorRequest {
+    /// What the operator may ask for: of the nodes that are known, and of empty ones.
+    pub(super) fn all(state: &State) -> impl Iterator<Item = Self> {
+        let is_lost = |id: u8| !state.disks.iter().flatten().any(|disk| disk.id == id);
+        let is_empty =
+            |address: &u8| state.disks[usize::from(*address)].is_some_and(|disk| !disk.is_member());
+        let known = state
+            .disks
+            .iter()
+            .flatten()
+            .filter(|disk| disk.is_leader)
+            .fold(state.reported_voters, |known, leader| known | leader.log.voters);
+        let empty: Vec<_> = (0..ADDRESSES as u8).filter(is_empty).collect();
+        let mut all: Vec<_> =
+            ids(known).map(Self::Remove).chain(empty.iter().copied().map(Self::Add)).collect();
+        for lost in ids(known).filter(|id| is_lost(*id)) {
+            all.extend(empty.iter().map(|address| Self::Replace(lost, *address)));
+        }
+        all.into_iter()
+    }
+}
+
+impl MembershipModel {
+    pub(super) fn grow(&self, state: &mut State, at: u8) -> Option<()> {
+        let node = state.disks[usize::from(at)]
+            .filter(|node| node.is_leader && node.log.voters == 1 << node.id)?;
+        let all = self.all_discovered(&node, at).filter(|all| *all != node.log.voters)?;
+        state.disks[usize::from(at)].as_mut()?.discovered = [None; ADDRESSES];
+        begin_change(state, at, all & !(1 << node.id), 0)
+    }
+
+    pub(super) fn request_change(
+        &self,
+        state: &mut State,
+        at: u8,
+        request: OperatorRequest,
+    ) -> Option<()> {
+        let new_node = |address: u8| state.disks[usize::from(address)].map(|disk| 1 << disk.id);
+        let (adds, removes): (IdSet, IdSet) = match request {
+            OperatorRequest::Add(address) => (new_node(address)?, 0),
+            OperatorRequest::Remove(id) => (0, 1 << id),
+            OperatorRequest::Replace(lost, address) => (new_node(address)?, 1 << lost),
+        };
+        state.remaining.changes = state.remaining.changes.checked_sub(1)?;
+        begin_change(state, at, adds, removes)
+    }
+
+    /// The leader changes the members, and the operator is told.
+    pub(super) fn commit_change(
+        &self,
+        state: &mut State,
+        change: usize,
+        supporters: AddressSet,
+    ) -> Option<()> {
+        let PendingChange { leader: at, mut adds, mut removes, initial_voters } =
+            state.changes[change]?;
+        let leader = state.disks[usize::from(at)].filter(|node| node.is_leader)?;
+        if self.flaw == Flaw::AppliesTwoChangesAtOnce {
+            for other in state.changes.iter().flatten() {
+                (adds, removes) = (adds | other.adds, removes | other.removes);
+            }
+        }
+        let current = leader.log.voters;
+        let known = if self.flaw == Flaw::UsesStaleMembership { initial_voters } else { current };
+        let next = (known | adds) & !removes;
+        // The last node stays, none comes back that went meanwhile, and what is so already is no change.
+        if next == 0 || next & !(current | adds) != 0 || next == current {
+            state.changes[change] = None;
+            return (supporters == 0).then_some(());
+        }
+        let sets =
+            if self.flaw == Flaw::AppliesTwoChangesAtOnce { &[next][..] } else { &[current, next] };
+        if !self.is_minimal_majority(state, sets, at, supporters) {
+            return None;
+        }
+        let mut log = leader.log;
+        (log.voters, log.is_initial_membership, log.length) = (next, false, log.length + 1);
+        append(state, &leader, log, supporters | bit(at))?;
+        if self.flaw == Flaw::VotesBeforeCatchingUp {
+            nodes_at(state, supporters)
+                .filter(|node| adds & (1 << node.id) != 0)
+                .for_each(|node| node.log.writes = 0);
+        }
+        state.disks[usize::from(at)].as_mut()?.is_leader = next & (1 << leader.id) != 0;
+        state.changes[change] = None;
+        state.reported_voters =
+            (if state.reported_voters == 0 { current } else { state.reported_voters } | adds)
+                & !removes;
+        state.has_unreported_change |=
+            state.reported_voters != next && self.flaw != Flaw::AppliesTwoChangesAtOnce;
+        Some(())
+    }
+
+    /// One node goes on alone, once a majority is lost for good, and where no other one is left with data of the old cluster.
+    pub(super) fn recover(&self, state: &mut State, at: u8) -> Option<()> {
+        let mut node = state.disks[usize::from(at)].filter(|node| node.log.length > 0)?;
+        // A cluster that never took a write has nothing to go on with.
+        let has_all_writes = state.acknowledged != 0 && state.acknowledged & !node.log.writes == 0;
+        let survives = |id: &u8| state.disks.iter().flatten().any(|disk| disk.id == *id);
+        let is_majority_lost = ids(node.log.voters).filter(survives).count() * 2
+            <= node.log.voters.count_ones() as usize;
+        let is_last_member =
+            state.disks.iter().flatten().filter(|disk| disk.is_member()).count() == 1;
+        if !has_all_writes
+            || !(is_majority_lost && is_last_member || self.flaw == Flaw::RecoversWhileOthersExist)
+        {
+            return None;
+        }
+        node.id = state.new_id(IdOrder::Higher)?;
+        state.addresses[usize::from(node.id)] = Some(at);
+        node.vote = Vote { term: node.log.term, candidate: node.id };
+        (node.log.voters, node.log.is_initial_membership, node.log.length) =
+            (1 << node.id, false, node.log.length + 1);
+        (node.is_leader, node.discovered) = (true, [None; ADDRESSES]);
+        state.disks[usize::from(at)] = Some(node);
+        (state.reported_voters, state.changes) = (node.log.voters, [None; CHANGES]);
+        Some(())
+    }
+
+    /// A disk is lost, but never the last one with all that was acknowledged.
+    pub(super) fn lose_disk(&self, state: &mut State, at: u8) -> Option<()> {
+        let lost = state.disks[usize::from(at)].take()?;
+        state.remaining.losses = state.remaining.losses.checked_sub(1)?;
+        if self.flaw == Flaw::ReusesNodeId {
+            state.start(at, lost.id);
+        }
+        has_complete_replica(state).then_some(())
+    }
+
+    /// A node without its log does not start. So to the others it is one whose disk is lost.
+    pub(super) fn lose_log(&self, state: &mut State, at: u8) -> Option<()> {
+        let lost = state.disks[usize::from(at)].take()?;
+        state.remaining.losses = state.remaining.losses.checked_sub(1)?;
+        match self.flaw {
+            Flaw::StartsWithoutLog => state.start(at, lost.id),
+            Flaw::InitializesTwice if at == 0 && self.initial_state == InitialState::WithData => {
+                state.disks[0] = Some(NodeState::empty(lost.id).initialized());
+            }
+            _ => {}
+        }
+        has_complete_replica(state).then_some(())
+    }
+
+    pub(super) fn start(&self, state: &mut State, at: u8, order: IdOrder) -> Option<()> {
+        if state.disks[usize::from(at)].is_some()
+            || (at == 3 && self.initial_state != InitialState::Cluster)
+        {
+            return None;
+        }
+        state.start(at, state.new_id(order)?);
+        Some(())
+    }
+}
+
+fn has_complete_replica(state: &State) -> bool {
+    state.acknowledged == 0
+        || state.disks.iter().flatten().any(|disk| state.acknowledged & !disk.log.writes == 0)
+}
+
+fn begin_change(state: &mut State, leader: u8, adds: IdSet, removes: IdSet) -> Option<()> {
+    let initial_voters = state.disks[usize::from(leader)].filter(|node| node.is_leader)?.log.voters;
+    let change = Some(PendingChange { leader, adds, removes, initial_voters });
+    if state.changes.contains(&change) {
+        return None;
+    }
+    let free = state.changes.iter_mut().find(|change| change.is_none())?;
+    *free = change;
+    Some(())
+}

@@ -1,0 +1,310 @@
+//! The steps by which nodes find each other, elect a leader and write. What a majority agrees on is one step; what lies on disks is not safe.
+
+use stateright::{Model, Property};
+
+use super::{
+    Flaw, InitialState,
+    operator::OperatorRequest,
+    state::{
+        ADDRESSES, AddressSet, Bounds, CHANGES, DiscoveredPeer, IdOrder, IdSet, Log, NodeState,
+        State, Vote, ids,
+    },
+};
+
+/// The model, with its bounds, and perhaps a deliberate fault.
+#[derive(Debug, Clone)]
+pub(super) struct MembershipModel {
+    pub(super) flaw: Flaw,
+    pub(super) initial_state: InitialState,
+    pub(super) bounds: Bounds,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    /// A node asks the one at a place who it is.
+    Discover(u8, u8),
+    /// It makes the cluster.
+    Bootstrap(u8),
+    /// A leader that is the only member takes in the others of its list.
+    Grow(u8),
+    /// A node is elected, by those at these places and itself.
+    Elect(u8, AddressSet),
+    /// A leader has a write acknowledged by these.
+    Write(u8, AddressSet),
+    /// A leader brings the log of one other node to its own end.
+    Replicate(u8, u8),
+    /// The operator has a leader change the members.
+    Change(u8, OperatorRequest),
+    /// These, and the leader, agree to a change.
+    CommitChange(usize, AddressSet),
+    /// `kvstore cluster recover`: a node goes on alone, as a new cluster.
+    Recover(u8),
+    /// A machine or its disk is gone.
+    LoseDisk(u8),
+    /// The log alone is gone.
+    LoseLog(u8),
+    /// A node is started with an empty directory.
+    Start(u8, IdOrder),
+}
+
+impl Model for MembershipModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![match self.initial_state {
+            InitialState::Empty | InitialState::MismatchedLists => State::empty(3, self.bounds),
+            InitialState::WithData => State::empty(3, self.bounds).with_data(),
+            InitialState::Cluster => State::empty(ADDRESSES as u8, self.bounds).with_cluster(3),
+        }]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        let addresses = || 0..ADDRESSES as u8;
+        for at in addresses() {
+            actions.extend(addresses().map(|address| Action::Discover(at, address)));
+            actions.extend([Action::Bootstrap(at), Action::Grow(at), Action::Recover(at)]);
+            actions.extend(addresses().map(|address| Action::Replicate(at, address)));
+            for supporters in 0..1 << ADDRESSES {
+                actions.extend([Action::Elect(at, supporters), Action::Write(at, supporters)]);
+            }
+            actions.extend([Action::Start(at, IdOrder::Lower), Action::Start(at, IdOrder::Higher)]);
+            if state.remaining.losses > 0 {
+                actions.extend([Action::LoseDisk(at), Action::LoseLog(at)]);
+            }
+            if state.remaining.changes > 0 {
+                actions
+                    .extend(OperatorRequest::all(state).map(|request| Action::Change(at, request)));
+            }
+        }
+        actions.extend((0..CHANGES).flat_map(|change| {
+            (0..1 << ADDRESSES).map(move |supporters| Action::CommitChange(change, supporters))
+        }));
+    }
+
+    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+        let mut state = *last;
+        match action {
+            Action::Discover(at, address) => self.discover(&mut state, at, address),
+            Action::Bootstrap(at) => self.bootstrap(&mut state, at),
+            Action::Grow(at) => self.grow(&mut state, at),
+            Action::Elect(at, supporters) => self.elect(&mut state, at, supporters),
+            Action::Write(at, supporters) => self.write(&mut state, at, supporters),
+            Action::Replicate(at, address) => self.replicate(&mut state, at, address),
+            Action::Change(at, request) => self.request_change(&mut state, at, request),
+            Action::CommitChange(change, supporters) => {
+                self.commit_change(&mut state, change, supporters)
+            }
+            Action::Recover(at) => self.recover(&mut state, at),
+            Action::LoseDisk(at) => self.lose_disk(&mut state, at),
+            Action::LoseLog(at) => self.lose_log(&mut state, at),
+            Action::Start(at, order) => self.start(&mut state, at, order),
+        }?;
+        // An action that changes nothing is none.
+        (state != *last).then_some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("no acknowledged write is lost", |_, state: &State| {
+                !state.has_lost_write
+            }),
+            Property::always(
+                "the members are those that the operator was told",
+                |_, state: &State| !state.has_unreported_change,
+            ),
+            Property::sometimes("writes go on after all that may happen", |_, state: &State| {
+                let Bounds { writes, losses, changes, .. } = state.remaining;
+                (writes, losses, changes) == (0, 0, 0) && state.changes == [None; CHANGES]
+            }),
+        ]
+    }
+}
+
+pub(super) fn bit(address: u8) -> AddressSet {
+    1 << address
+}
+
+impl MembershipModel {
+    /// The list of nodes that one was given.
+    fn node_list(&self, address: u8) -> AddressSet {
+        match (self.initial_state, address) {
+            (InitialState::MismatchedLists, 2) => bit(2),
+            // One that comes later is given the new list.
+            (_, 3) => 0b1111,
+            _ => 0b0111,
+        }
+    }
+
+    fn discover(&self, state: &mut State, at: u8, address: u8) -> Option<()> {
+        let (mut node, other) = (state.disks[usize::from(at)]?, state.disks[usize::from(address)]?);
+        let others = self.node_list(at) & !bit(at);
+        let grows = node.is_leader && node.log.voters == 1 << node.id;
+        if others & bit(address) == 0 || (node.is_member() && !grows) {
+            return None;
+        }
+        let is_first_round = (0..ADDRESSES as u8).any(|address| {
+            others & bit(address) != 0 && node.discovered[usize::from(address)].is_none()
+        });
+        let has_other_list = self.node_list(at) != self.node_list(address)
+            && self.flaw != Flaw::IgnoresMismatchedLists;
+        let discovered = &mut node.discovered[usize::from(address)];
+        match discovered {
+            _ if other.is_member() || has_other_list => node.discovered = [None; ADDRESSES],
+            None => *discovered = Some(DiscoveredPeer { id: other.id, is_confirmed: false }),
+            Some(_) if is_first_round => return None,
+            Some(discovered) if discovered.id == other.id => discovered.is_confirmed = true,
+            Some(_) => node.discovered = [None; ADDRESSES],
+        }
+        state.disks[usize::from(at)] = Some(node);
+        Some(())
+    }
+
+    /// The nodes that a node has met and itself, if all of its list are there.
+    pub(super) fn all_discovered(&self, node: &NodeState, at: u8) -> Option<IdSet> {
+        let node_list = self.node_list(at);
+        let discovered = node.discovered.iter().flatten().filter(|discovered| {
+            discovered.is_confirmed
+                || self.flaw == Flaw::SkipsConfirmationRound
+                || node.is_leader
+                || self.flaw == Flaw::BootstrapsWithMajority
+        });
+        let all = discovered.fold(1 << node.id, |all: IdSet, discovered| all | 1 << discovered.id);
+        let is_enough = all.count_ones() == node_list.count_ones()
+            || (self.flaw == Flaw::BootstrapsWithMajority
+                && all.count_ones() * 2 > node_list.count_ones());
+        is_enough.then_some(all)
+    }
+
+    fn bootstrap(&self, state: &mut State, at: u8) -> Option<()> {
+        let node = state.disks[usize::from(at)].as_mut()?;
+        let voters = self.all_discovered(node, at)?;
+        if node.is_member() || ids(voters).next() != Some(node.id) {
+            return None;
+        }
+        node.vote = Vote { term: 0, candidate: node.id };
+        node.log = Log { length: 1, voters, is_initial_membership: true, ..Log::default() };
+        node.discovered = [None; ADDRESSES];
+        Some(())
+    }
+
+    fn elect(&self, state: &mut State, at: u8, supporters: AddressSet) -> Option<()> {
+        let node = state.disks[usize::from(at)]?;
+        state.remaining.elections = state.remaining.elections.checked_sub(1)?;
+        if node.log.voters & (1 << node.id) == 0
+            || !self.is_minimal_majority(state, &[node.log.voters], at, supporters)
+        {
+            return None;
+        }
+        let end = |log: &Log| (log.term, log.length);
+        let mut term = node.vote.term;
+        for voter in nodes_at(state, supporters) {
+            term = term.max(voter.vote.term);
+            if end(&voter.log) > end(&node.log) {
+                return None;
+            }
+        }
+        let vote = Vote { term: term + 1, candidate: node.id };
+        for voter in nodes_at(state, supporters | bit(at)) {
+            (voter.vote, voter.is_leader, voter.discovered) = (vote, false, [None; ADDRESSES]);
+        }
+        let leader = state.disks[usize::from(at)].as_mut()?;
+        leader.is_leader = true;
+        // A leadership begins with an entry that says nothing.
+        (leader.log.term, leader.log.length) = (vote.term, node.log.length + 1);
+        state.has_lost_write |= state.acknowledged & !node.log.writes != 0;
+        Some(())
+    }
+
+    fn write(&self, state: &mut State, at: u8, supporters: AddressSet) -> Option<()> {
+        let leader = state.disks[usize::from(at)].filter(|node| node.is_leader)?;
+        state.remaining.writes = state.remaining.writes.checked_sub(1)?;
+        let mut log = leader.log;
+        if !self.is_minimal_majority(state, &[log.voters], at, supporters) {
+            return None;
+        }
+        if state.reported_voters == 0 {
+            state.reported_voters = log.voters;
+        }
+        let write = 1 << self.bounds.writes.saturating_sub(state.remaining.writes);
+        state.has_lost_write |= state.acknowledged & !log.writes != 0;
+        state.acknowledged |= write;
+        log.writes |= write;
+        log.length += 1;
+        append(state, &leader, log, supporters | bit(at))
+    }
+
+    fn replicate(&self, state: &mut State, at: u8, address: u8) -> Option<()> {
+        let leader = state.disks[usize::from(at)].filter(|node| node.is_leader && at != address)?;
+        let follower = state.disks[usize::from(address)]?;
+        let is_voter = ids(leader.log.voters).any(|id| self.is_at_address(state, id, address));
+        // What it has already it need not get.
+        let is_behind =
+            (follower.log.term, follower.log.length) != (leader.log.term, leader.log.length);
+        (is_voter && is_behind).then_some(())?;
+        append(state, &leader, leader.log, bit(address))
+    }
+
+    /// Whether what answers at a place is this node.
+    fn is_at_address(&self, state: &State, id: u8, address: u8) -> bool {
+        let is_match = |disk: &NodeState| disk.id == id || self.flaw == Flaw::MistakesNewNodeForOld;
+        state.addresses[usize::from(id)] == Some(address)
+            && state.disks[usize::from(address)].as_ref().is_some_and(is_match)
+    }
+
+    /// Whether the node and those at these places are a majority of each set of members, and none of them is needless: others can follow later.
+    pub(super) fn is_minimal_majority(
+        &self,
+        state: &State,
+        sets: &[IdSet],
+        at: u8,
+        supporters: AddressSet,
+    ) -> bool {
+        let is_majority = |addresses: AddressSet| {
+            sets.iter().all(|voters| {
+                let agree = ids(*voters).filter(|id| {
+                    (0..ADDRESSES as u8).any(|address| {
+                        addresses & bit(address) != 0 && self.is_at_address(state, *id, address)
+                    })
+                });
+                agree.count() * 2 > voters.count_ones() as usize
+            })
+        };
+        let all = supporters | bit(at);
+        supporters & bit(at) == 0
+            && is_majority(all)
+            && !(0..ADDRESSES as u8)
+                .any(|address| supporters & bit(address) != 0 && is_majority(all & !bit(address)))
+    }
+}
+
+pub(super) fn nodes_at(
+    state: &mut State,
+    addresses: AddressSet,
+) -> impl Iterator<Item = &mut NodeState> {
+    state
+        .disks
+        .iter_mut()
+        .enumerate()
+        .filter(move |(address, _)| addresses & (1 << address) != 0)
+        .filter_map(|(_, disk)| disk.as_mut())
+}
+
+/// Has the nodes at these places, the leader perhaps among them, take its log, if none knows of a later leader.
+pub(super) fn append(
+    state: &mut State,
+    leader: &NodeState,
+    log: Log,
+    addresses: AddressSet,
+) -> Option<()> {
+    for node in nodes_at(state, addresses) {
+        if node.vote.term >= leader.vote.term && node.vote != leader.vote {
+            return None;
+        }
+        let keeps_own_voters = log.is_initial_membership && node.log.is_initial_membership;
+        node.log = if keeps_own_voters { Log { voters: node.log.voters, ..log } } else { log };
+        (node.vote, node.is_leader, node.discovered) =
+            (leader.vote, node.id == leader.id, [None; ADDRESSES]);
+    }
+    Some(())
+}

@@ -1,0 +1,183 @@
+//! Disks that go back in time, and a majority that is lost for good. Raft can't mend these; the cluster must notice them.
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use kvstore_client::PutOptions;
+use kvstore_types::Key;
+
+use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::retry::eventually;
+use crate::cluster::{ballast, operator};
+
+/// The key of the writes that these faults lose.
+const LOST_KEY: &str = "lost";
+
+/// What health says of a node that the leader has refused.
+const REJECTED_MARKER: &str = "went back";
+
+pub(super) async fn roll_back_directory(
+    deployment: &mut ClusterDeployment,
+    index: usize,
+) -> anyhow::Result<()> {
+    let id = operator::member_id(deployment, index).await?;
+    save_images(deployment, &[index]).await?;
+    let original_leader = deployment.leader().await?;
+    // The leader has the node's acknowledgement of a write once the node has applied a later one.
+    for _ in 0..2 {
+        write(deployment, index).await?;
+    }
+    deployment.kill_nodes(&[index]).await?;
+    // What the node forgets must not be the deciding copy of an entry.
+    for other in deployment.all_except(&[index]) {
+        deployment.wait_until_serving(other).await?;
+    }
+    restore_images(deployment, &[index]).await?;
+    let node = deployment.node(index)?;
+    let serves = eventually("a node whose log went back says so in its health", async || {
+        let health = node.probe.health().await?.document.to_string();
+        if health.contains(REJECTED_MARKER) {
+            return Ok(node.check_serving().await.is_ok());
+        }
+        node.check_serving().await.map(|()| true).context(health)
+    });
+    // Only the leader that had the acknowledgement can know.
+    let is_acceptable = !serves.await?
+        || original_leader.index == index
+        || deployment.leader().await? != original_leader;
+    anyhow::ensure!(is_acceptable, "{} serves though its log went back", node.name);
+    operator::replace(deployment, index, id).await
+}
+
+pub(super) async fn roll_back_database(
+    deployment: &mut ClusterDeployment,
+    index: usize,
+) -> anyhow::Result<()> {
+    let id = operator::member_id(deployment, index).await?;
+    save_images(deployment, &[index]).await?;
+    write(deployment, index).await?;
+    ballast::write_until_log_purged(deployment, &deployment.all()).await?;
+    deployment.kill_nodes(&[index]).await?;
+    let node = deployment.node(index)?;
+    node.files.replace_database_from(&node.image).await?;
+    node.image.remove()?;
+    let started = deployment.start_node(index).await;
+    let startup_error =
+        started.err().context("a node starts with a hole between its tables and its log")?;
+    anyhow::ensure!(
+        format!("{startup_error:#}").contains("exit status: 4"),
+        "a hole is not reported as damage: {startup_error:#}"
+    );
+    operator::replace(deployment, index, id).await
+}
+
+/// The others elect a leader without a write that `survivor` has. It must raise the divergence alarm, and is then replaced.
+pub(super) async fn roll_back_majority(
+    deployment: &mut ClusterDeployment,
+    survivor: usize,
+) -> anyhow::Result<()> {
+    let (id, others) =
+        (operator::member_id(deployment, survivor).await?, deployment.all_except(&[survivor]));
+    save_images(deployment, &others).await?;
+    // The node must know that the entry is committed, also after a crash: a later entry records that.
+    for _ in 0..2 {
+        write(deployment, survivor).await?;
+    }
+    deployment.node_mut(survivor)?.stop().await?;
+    deployment.kill_nodes(&others).await?;
+    restore_images(deployment, &others).await?;
+    deployment.put(&others, LOST_KEY, &Bytes::from_static(b"without the survivor")).await?;
+    for other in &others {
+        deployment.wait_until_serving(*other).await?;
+    }
+    deployment.start_node(survivor).await?;
+    let node = deployment.node(survivor)?;
+    eventually("a node that has more than its leader raises the divergence alarm", async || {
+        let health = node.probe.health().await?.document.to_string();
+        anyhow::ensure!(health.contains("the leader lacks acknowledged writes"), "{health}");
+        Ok(())
+    })
+    .await?;
+    anyhow::ensure!(
+        node.check_serving().await.is_err(),
+        "{} serves though it has diverged",
+        node.name
+    );
+    operator::replace(deployment, survivor, id).await
+}
+
+pub(super) async fn recover(
+    deployment: &mut ClusterDeployment,
+    survivor: usize,
+) -> anyhow::Result<()> {
+    let others = deployment.all_except(&[survivor]);
+    deployment.wait_until_serving(survivor).await?;
+    deployment.kill_nodes(&[survivor]).await?;
+    let lost = write(deployment, *others.first().context("no other node")?).await?;
+    for other in &others {
+        deployment.node_mut(*other)?.wipe().await?;
+    }
+    let node = deployment.node(survivor)?;
+    let command = || {
+        let mut command = node.launch.command();
+        command
+            .envs(&node.launch.environment)
+            .args(["cluster", "recover", "--node-url", &node.url(), "--data-dir"])
+            .arg(&node.files.0);
+        operator::run(command)
+    };
+    // The last step of the command writes a file of this name.
+    let obstacle = node.files.0.join("IDENTITY.new");
+    std::fs::create_dir(&obstacle)?;
+    anyhow::ensure!(
+        command().await.is_err(),
+        "`cluster recover` succeeds though it can't write its identity"
+    );
+    std::fs::remove_dir(&obstacle)?;
+    command().await.context("a `cluster recover` that failed can't be repeated")?;
+    std::fs::remove_dir_all(node.files.quarantine_dir())?;
+    deployment.start_node(survivor).await?;
+    let next = write(deployment, survivor).await?;
+    anyhow::ensure!(
+        next > lost,
+        "a revision is given twice: {lost} was acknowledged before `cluster recover`, and {next} after it"
+    );
+    deployment.start_nodes(&others).await?;
+    deployment.wait_until_all_serving().await?;
+    operator::wait_until_healthy(deployment, survivor).await
+}
+
+/// Copies the directories of nodes that have all that was acknowledged, while they are down.
+async fn save_images(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
+    deployment.wait_until_all_serving().await?;
+    deployment.kill_nodes(nodes).await?;
+    for index in nodes {
+        let node = deployment.node(*index)?;
+        node.files.copy_to(&node.image).await?;
+    }
+    deployment.start_nodes(nodes).await?;
+    deployment.wait_until_all_serving().await
+}
+
+async fn restore_images(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
+    for index in nodes {
+        let node = deployment.node(*index)?;
+        node.image.copy_to(&node.files).await?;
+        node.image.remove()?;
+    }
+    deployment.start_nodes(nodes).await
+}
+
+/// Writes through a node, which has applied the write when it answers. Returns the revision.
+async fn write(deployment: &ClusterDeployment, through: usize) -> anyhow::Result<u64> {
+    let (node, key) = (deployment.node(through)?, Key::new(LOST_KEY)?);
+    let put = async || {
+        Ok(node
+            .probe
+            .put(&key, Bytes::from_static(b"written"), &PutOptions::default())
+            .await?
+            .entry
+            .revision
+            .0)
+    };
+    eventually("a write", put).await
+}

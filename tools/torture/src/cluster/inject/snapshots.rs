@@ -1,0 +1,210 @@
+//! Faults around copies of the data (Raft snapshots), which a node gets where the log does not reach back to it.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use kvstore_testkit::{Direction, Flow, Signal};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::TcpStream;
+
+use crate::cluster::ballast;
+use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::operator::{self, MembershipChange};
+use crate::cluster::plan::FaultParams;
+use crate::cluster::retry::{WAIT_TIMEOUT, eventually};
+
+/// Delays of each 16 KiB: the cold values then take seconds, or most of a minute.
+const SLOW_LINK: Duration = Duration::from_millis(8);
+const VERY_SLOW_LINK: Duration = Duration::from_millis(70);
+
+/// A leader looks after its log more often than this.
+const PURGE_CHECK_WAIT: Duration = Duration::from_secs(2);
+
+/// What a sender logs as it ends a copy whose next entries it has purged.
+const SNAPSHOT_ABORTED: &str = "the log outgrew what is kept for a copy";
+
+const CORRUPTION_FOUND: &str = "damage was found in the stored data";
+
+/// More than a paused node's sockets take in: it must learn what follows by the copy alone.
+const BUFFERED_MIB: usize = 12;
+
+/// How far behind its beginning a cold value is damaged.
+const CORRUPTION_OFFSET: u64 = 1_000;
+
+pub(super) async fn leave_behind(
+    deployment: &mut ClusterDeployment,
+    node: usize,
+) -> anyhow::Result<()> {
+    deployment.kill_nodes(&[node]).await?;
+    ballast::write_until_log_purged(deployment, &deployment.all_except(&[node])).await?;
+    deployment.start_node(node).await
+}
+
+/// The stream's prefix has one change that only the copy brings, and one after it. The stream may end, but not skip the first.
+pub(super) async fn leave_watcher_behind(
+    deployment: &mut ClusterDeployment,
+    node: usize,
+) -> anyhow::Result<()> {
+    let (prefix, others) =
+        (format!("quiet-{:08x}-", rand::random::<u32>()), deployment.all_except(&[node]));
+    let (first, second, value) =
+        (format!("{prefix}first"), format!("{prefix}second"), Bytes::from_static(b"changed"));
+    let port = deployment.node(node)?.launch.port();
+    let mut events =
+        eventually("an event stream", async || open_stream(port, &prefix).await).await?;
+    deployment.node(node)?.signal(Signal::STOP);
+    ballast::write(deployment, &others, BUFFERED_MIB).await?;
+    deployment.put(&others, &first, &value).await?;
+    ballast::write_until_log_purged(deployment, &others).await?;
+    deployment.node(node)?.signal(Signal::CONT);
+    deployment.wait_until_serving(node).await?;
+    deployment.put(&others, &second, &value).await?;
+    let read = async {
+        while let Ok(Some(line)) = events.next_line().await {
+            if line.contains(&first) {
+                break;
+            }
+            anyhow::ensure!(
+                !line.contains(&second),
+                "an event stream skipped a change without a 410"
+            );
+        }
+        Ok(())
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, read)
+        .await
+        .context("an event stream skipped all changes without a 410")?
+}
+
+pub(super) async fn kill_during_snapshot(
+    deployment: &mut ClusterDeployment,
+    params: &FaultParams,
+) -> anyhow::Result<()> {
+    let SnapshotTransfer { sender, receiver, change, mut command } =
+        SnapshotTransfer::begin(deployment, params, SLOW_LINK).await?;
+    tokio::time::sleep(params.duration).await;
+    let victim = if params.coin_flip { sender } else { receiver };
+    deployment.kill_nodes(&[victim]).await?;
+    deployment.node(receiver)?.proxy.heal();
+    deployment.start_node(victim).await?;
+    let _may_fail = command.join_next().await;
+    change.complete(deployment, sender).await?;
+    ballast::check_cold_values(deployment, receiver).await
+}
+
+pub(super) async fn write_during_snapshot(
+    deployment: &mut ClusterDeployment,
+    params: &FaultParams,
+) -> anyhow::Result<()> {
+    let SnapshotTransfer { sender, receiver, change, mut command } =
+        SnapshotTransfer::begin(deployment, params, VERY_SLOW_LINK).await?;
+    let (before, aborted_before) =
+        (deployment.leader().await?, deployment.node(sender)?.times_logged(SNAPSHOT_ABORTED));
+    // The sender keeps its log, so a third node shows when it would have deleted it.
+    ballast::write_until_log_purged(
+        deployment,
+        &deployment.all_except(&[sender, receiver, before.index]),
+    )
+    .await?;
+    tokio::time::sleep(PURGE_CHECK_WAIT).await;
+    deployment.node(receiver)?.proxy.heal();
+    let _may_fail = command.join_next().await;
+    change.complete(deployment, sender).await?;
+    deployment.wait_until_serving(receiver).await?;
+    let snapshots = deployment.node(receiver)?.files.snapshots_installed()? as usize
+        + deployment.node(sender)?.times_logged(SNAPSHOT_ABORTED)
+        - aborted_before;
+    // A new leader knows nothing of the copy that the last one sent.
+    anyhow::ensure!(
+        snapshots == 1 || deployment.leader().await? != before,
+        "one leader sent {snapshots} copies: it deleted the log after the first"
+    );
+    Ok(())
+}
+
+/// The receiver is one more node: three members do not survive a damaged and a lost one.
+pub(super) async fn snapshot_from_corrupt_leader(
+    deployment: &mut ClusterDeployment,
+    params: &FaultParams,
+) -> anyhow::Result<()> {
+    ballast::ensure_cold_values(deployment).await?;
+    let spare = deployment.count();
+    deployment.start_node(spare).await?;
+    let leader = deployment.leader().await?.index;
+    let (corrupt_id, healthy) =
+        (operator::member_id(deployment, leader).await?, params.node_except(leader, spare));
+    // As late as possible: a compaction may find the damage before the copy does. It may also move the value while it is searched for.
+    let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(params.selector));
+    eventually("a cold value in the leader's tables", async || {
+        files.flip_database_bytes(&marker, CORRUPTION_OFFSET).await
+    })
+    .await?;
+    let found_before = deployment.node(spare)?.times_logged(CORRUPTION_FOUND);
+    let added = MembershipChange::Add { url: deployment.node(spare)?.url() }
+        .complete(deployment, healthy)
+        .await;
+    // Its compaction may find the damage and end it, and with two of four nodes gone the change fails.
+    anyhow::ensure!(
+        deployment.node(spare)?.times_logged(CORRUPTION_FOUND) == found_before,
+        "a new node got the leader's damage"
+    );
+    added?;
+    ballast::check_cold_values(deployment, spare)
+        .await
+        .context("a new node got the leader's damage")?;
+    operator::replace(deployment, leader, corrupt_id).await?;
+    operator::remove_spare(deployment, healthy).await
+}
+
+/// A `cluster replace` whose copy is under way.
+struct SnapshotTransfer {
+    sender: usize,
+    receiver: usize,
+    change: MembershipChange,
+    command: tokio::task::JoinSet<anyhow::Result<()>>,
+}
+
+impl SnapshotTransfer {
+    async fn begin(
+        deployment: &mut ClusterDeployment,
+        params: &FaultParams,
+        delay: Duration,
+    ) -> anyhow::Result<Self> {
+        ballast::ensure_cold_values(deployment).await?;
+        let sender = deployment.leader().await?.index;
+        let receiver = params.node_except(sender, deployment.count());
+        let lost = operator::member_id(deployment, receiver).await?;
+        let change = operator::lose_disk(deployment, receiver, lost).await?;
+        let (node, mut command) = (deployment.node(receiver)?, tokio::task::JoinSet::new());
+        node.proxy.set(Direction::ToServer, Flow::Delay(delay));
+        eventually("a copy begins", async || {
+            let finished = command.try_join_next();
+            if command.is_empty() {
+                command.spawn(operator::run(change.command(deployment.node(sender)?)));
+            }
+            anyhow::ensure!(!node.files.snapshots().is_empty(), "the command: {finished:?}");
+            Ok(())
+        })
+        .await?;
+        Ok(Self { sender, receiver, change, command })
+    }
+}
+
+/// Opens an event stream, and reads up to the end of its first event.
+async fn open_stream(port: u16, prefix: &str) -> anyhow::Result<Lines<BufReader<TcpStream>>> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    // HTTP/1.0, so that the body has no chunks and ends with the connection.
+    let request = format!(
+        "GET /kv-store/v1/changes/?prefix={prefix} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await?;
+    let mut lines = BufReader::new(stream).lines();
+    let has_cursor = async {
+        while !lines.next_line().await?.context("the stream ended")?.starts_with("id:") {}
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, has_cursor).await??;
+    Ok(lines)
+}
